@@ -291,7 +291,8 @@ def test_result_is_a_short_script_with_its_cause_and_the_rate_of_fresh_runs(
     (own,), (original,) = map(read_records, (small.test.parent, nodes.first.directory))
     assert (own.rate, own.diagnosis) == (small.rate, small.diagnosis)
     assert (original.rate, original.diagnosis) == (Counts(), small.diagnosis)
-    assert original.shrunk == str(small.test.parent)
+    assert original.shrunk == f"../{small.test.parent.name}"
+    assert own.original == f"../{nodes.first.directory.name}"
 
 
 @pytest.mark.parametrize("obstacle", ["no effect", "other finding"])
@@ -330,6 +331,9 @@ def test_weaker_fault_that_failed_only_once_prevents_a_claim_but_is_not_returned
     small = Nodes(monkeypatch, tmp_path, kind_of).shrink(600)
     assert small.diagnosis.statement.startswith("not established: a graceful restart")
     assert "it failed once, but in 0 of 5 further runs" in small.diagnosis.statement
+    assert small.diagnosis.statement.endswith(
+        "the saved test is a stronger one with a kill, which fails more often"
+    )
     assert has(small.finished.spec, "kill")
     assert small.rate == Counts(5, 5)
 

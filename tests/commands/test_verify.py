@@ -1,18 +1,27 @@
 """``splitbrain verify``, its pytest fixture, and ``run DIR`` on another build."""
 
 import json
+import runpy
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from splitbrain.campaigns.shrink.pytest_file import python_test
 from splitbrain.campaigns.subjects import subject_of
 from splitbrain.campaigns.verify import stored
 from splitbrain.errors import HostError
+from splitbrain.results.findings import decision
 from splitbrain.results.findings.confidence import Counts
-from splitbrain.results.findings.record import FindingRecord, read_records, write_record
+from splitbrain.results.findings.record import (
+    FindingRecord,
+    link_to,
+    read_records,
+    write_record,
+)
 from splitbrain.runner.catalog import make_system
 from tests.results.test_schema import strict_validator
 
@@ -132,6 +141,73 @@ def test_a_shrunk_run_is_repeated_if_it_has_a_rate(invoke, verify, finding):
     assert verify(finding, "--original", code=1)["test"] == str(finding)
 
 
+@pytest.fixture
+def shrunk(invoke, finding):
+    """A short run that is recorded as shrunk from ``finding``, and fails with every seed."""
+    invoke(*SIMULATION, 101)
+    shrunk = Path("store/latest").resolve()
+    measure(finding, 0, 0, shrunk=link_to(shrunk, finding))
+    measure(shrunk, 5, 5, original=link_to(finding, shrunk))
+    return shrunk
+
+
+def test_gone_requires_passes_of_the_original_test(invoke, verify, finding, shrunk):
+    Path("store").rename("moved")
+    finding, shrunk = (Path("moved/register", run.name) for run in (finding, shrunk))
+    build(bug="seed == 4")
+    output = verify(shrunk, code=1)
+    assert output["summary"].endswith("occurred again in the original test")
+    assert (output["build"]["passed"], output["original"]["passed"]) == (3, 2)
+    assert verify(shrunk, "--original", code=1)["test"] == str(finding)
+
+    build(bug="False")
+    output = verify(finding, "--old-load", build("old.py", bug="seed > 100"), code=0)
+    assert (output["test"], output["original"]["passed"]) == (str(shrunk), 3)
+
+    shutil.rmtree(finding)
+    assert f"original no longer exists: {finding}" in invoke("verify", shrunk).stdout
+    assert invoke("verify", shrunk, "--original").exit_code == 2
+
+
+@pytest.mark.parametrize(
+    ("bug", "other", "code"),
+    [("False", "seed < 100", 3), ("False", "seed > 100", 3), ("seed == 2", "seed > 100", 1)],
+)
+def test_both_tests_must_decide_unless_one_fails(verify, shrunk, monkeypatch, bug, other, code):
+    monkeypatch.setattr(decision, "UNDECIDED_MAX", 2)
+    build(bug=bug, other=other)
+    assert verify(shrunk, code=code)["reason"] == ("undecided" if code == 3 else None)
+
+
+def test_present_names_the_finding_and_not_a_more_harmful_one(invoke, verify):
+    build(bug="False", other="True")
+    invoke(*SIMULATION, 1)
+    first = subject_of(Path("store/latest")).damage
+    build("both.py", bug="True", other="True")
+    output = verify("store/latest", "--load", "both.py", "--runs", 1, code=1)
+    name = output["summary"].split()[1]
+    assert name in first.symptoms
+    assert name.replace("-", " ") in output["build"]["summary"]
+
+
+def test_shrinking_links_each_run_to_the_first_one(invoke, finding):
+    runs = [finding]
+    for _ in range(2):
+        assert invoke("shrink", "store/latest", "--minutes", "1ms").exit_code == 0
+        runs.append(Path("store/latest").resolve())
+    records = [read_records(run)[0] for run in runs]
+    links = [f"../{run.name}" for run in runs]
+    assert [record.shrunk for record in records] == [*links[1:], ""]
+    assert [record.original for record in records] == ["", links[0], links[0]]
+
+    calls = []
+    (path,) = runs[-1].glob("test_*.py")
+    runpy.run_path(str(path))[path.stem](lambda _, **arguments: calls.append(arguments))
+    small, original = calls
+    assert Counts(*small["failure_rate"]) == records[-1].rate
+    assert (original["passes"], original["seed"], original["time_limit"]) == (3, 1, 1)
+
+
 @pytest.mark.parametrize(
     ("flags", "code", "bisect_code"),
     [
@@ -163,10 +239,23 @@ def test_the_generated_test_fails_only_for_its_finding(finding):
     system = make_system(spec, subject.catalog)
     text = python_test(spec, system, "lost-write", verdict, identity=identity)
     assert "95% confidence once 19 further seeds have passed" in text
-    text = text.replace("seed=1,", "seed=1, failure_rate=(5, 5),")
+    rare = python_test(spec, system, "lost-write", verdict, rate=Counts(0, 5))
+    assert "once 114 further seeds" in rare
+    assert "failure_rate=(0, 5)" in rare
+    original = replace(spec, seed=20)
+    text = python_test(
+        spec,
+        system,
+        "lost-write",
+        verdict,
+        rate=Counts(5, 5),
+        identity=identity,
+        original=original,
+    )
     builds = {
         "FAILED test_present": build("a.py"),
         "FAILED test_moved": build("b.py", bug="seed == 2"),
+        "FAILED test_only_original": build("f.py", bug="seed == 23"),
         "PASSED test_gone": build("c.py", bug="False", other="seed == 2"),
         "SKIPPED test_hidden": build("d.py", bug="False", other="True"),
         "FAILED test_unknown": "e.py",

@@ -44,7 +44,10 @@ def locate(finding: str, store: Path, kind: str = "") -> tuple[Path, str]:
     """
     located = hunt_finding(finding, store)
     if located is None:
-        return Path(finding), kind
+        path = Path(finding)
+        if path.name == "latest" and path.is_symlink():  # further runs move this link
+            path = path.parent / path.readlink()
+        return path, kind
     hunt, found = located
     directory = run_directory(found.directory, hunt)
     if directory is None:

@@ -147,7 +147,7 @@ class _Screen(LiveScreen):
 @click.option(
     "--original",
     is_flag=True,
-    help="Repeat the finding's own test, even if it has been shrunk.",
+    help="Repeat only the complete test, even if FINDING has been shrunk or is a shrunk run.",
 )
 @click.option(
     "--confidence",

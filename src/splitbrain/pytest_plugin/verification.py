@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 import pytest
@@ -40,6 +40,7 @@ class Verifier:
         beside: Sequence[str] = (),
         failure_rate: tuple[int, int] = (0, 0),
         confidence: float = CONFIDENCE,
+        passes: int = 0,
         **settings: Any,
     ) -> None:
         """Fail if a run shows the finding, and return once enough runs have passed.
@@ -47,6 +48,7 @@ class Verifier:
         Args:
             symptoms, effects, beside: the finding's ``Identity``. Without symptoms, any failure counts.
             failure_rate: how many of how many runs failed while the system had the bug.
+            passes: a fixed number of runs that must pass, regardless of the failure rate.
             **settings: as for ``splitbrain_run``.
         """
         __tracebackhide__ = True
@@ -59,15 +61,18 @@ class Verifier:
                 "expected (failed runs, all runs), and a number from 0.5 to below 1",
                 pytrace=False,
             )
-        decision = Decision(Counts(failed, tried), confidence)
+        passes = _checked("passes", passes, Annotated[int, msgspec.Meta(ge=0)])
+        decision = Decision(Counts(failed, tried), confidence, passes=passes)
         seed_offset = 0
         while not decision.is_finished:
             run = self._run({**settings, "workload": workload}, seed_offset)
             damages = damages_of(run.result, run.history if run.invalid else ())
             sought = Identity.of(damages[0]) if damages and not symptoms else identity
             outcome = sought.outcome(run.result, damages)
-            if outcome == "failed":
-                pytest.fail(str(run), pytrace=False)
+            if damage := sought.find(damages):
+                is_first = damage is damages[0]
+                note = f"splitbrain: {damage.symptoms[0]} occurred, beside this finding:\n"
+                pytest.fail(f"{'' if is_first else note}{run}", pytrace=False)
             # Any change may shift the schedule of a simulation, so its own seed proves nothing.
             if seed_offset or not run.spec.is_simulated:
                 decision.add(outcome)

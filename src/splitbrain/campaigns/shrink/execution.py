@@ -12,8 +12,9 @@ from splitbrain.campaigns.shrink.anomalies import damage_named
 from splitbrain.campaigns.shrink.investigation import Investigation
 from splitbrain.campaigns.shrink.promises import Promises
 from splitbrain.campaigns.shrink.pytest_file import file_name, python_test
-from splitbrain.campaigns.shrink.search import Search
+from splitbrain.campaigns.shrink.search import Search, size_of
 from splitbrain.campaigns.shrink.spec import with_options
+from splitbrain.checkers.kinds import kind_id
 from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
@@ -23,8 +24,15 @@ from splitbrain.results.findings.confidence import Counts
 from splitbrain.results.findings.damage import damages_of
 from splitbrain.results.findings.diagnosis import Diagnosis
 from splitbrain.results.findings.identity import Identity
-from splitbrain.results.findings.record import FindingRecord, record_of, write_record
+from splitbrain.results.findings.record import (
+    FindingRecord,
+    link_to,
+    linked_run,
+    record_of,
+    write_record,
+)
 from splitbrain.results.hunts import Shrunk
+from splitbrain.results.runs import is_run, read_spec
 from splitbrain.runner.catalog import Catalog, make_system
 from splitbrain.runner.report import rewrite_report
 from splitbrain.runner.result import RunResult
@@ -90,25 +98,56 @@ def shrink_spec(
 
 
 def write_small_run(
-    shrunk: Shrunk, kind: str, catalog: Catalog, store: Path, seconds: float = _DIAGNOSIS_S
+    shrunk: Shrunk,
+    kind: str,
+    catalog: Catalog,
+    store: Path,
+    seconds: float = _DIAGNOSIS_S,
+    *,
+    source: Path | None = None,
+    sought: Identity | None = None,
 ) -> SmallRun:
-    """Run a shrunk simulated test, search for its cause for ``seconds``, and write its files."""
-    finished = run(shrunk.spec, catalog, store=store)
-    damages = damages_of(finished.result, finished.history)
+    """Search for the cause of a shrunk simulation for ``seconds``, and save its weakest failing test.
+
+    Args:
+        source: the directory of the run that was shrunk.
+        sought: the finding in that run.
+    """
+    first = run(shrunk.spec, catalog, store=None)
+    damages = damages_of(first.result, first.history)
     damage = damage_named(kind, damages)
     if damage is None:
+        finished = run(shrunk.spec, catalog, store=store)
         return with_test(shrunk, kind, catalog, finished, failed=0, tried=1)
     identity = Identity.of(damage, damages)
+    identity = sought + identity if sought else identity
     investigation = Investigation(
-        finished, identity, kind, catalog, None, seconds=seconds, attempts=ATTEMPTS
+        first, identity, kind, catalog, None, seconds=seconds, attempts=ATTEMPTS
     )
     investigation.find_cause()
-    small = replace(
-        with_test(shrunk, kind, catalog, finished, failed=1, tried=1, identity=identity),
-        rate=investigation.experiments.counts(finished.spec),
-        diagnosis=investigation.diagnosis,
+    experiments, trials = investigation.experiments, investigation.trials
+    weakest = trials.failure(experiments.best)
+    if weakest is not first:
+        shrunk = replace(
+            size_of(weakest, weakest.spec), tries=shrunk.tries, seconds=shrunk.seconds
+        )
+    finished = run(shrunk.spec, catalog, store=store)
+    damage = trials.damage(finished)
+    if damage is None:
+        return with_test(shrunk, kind, catalog, finished, failed=0, tried=1)
+    small = with_test(
+        shrunk,
+        kind,
+        catalog,
+        finished,
+        failed=1,
+        tried=1,
+        rate=experiments.counts(experiments.best),
+        identity=identity + Identity.of(damage),
+        source=source,
     )
-    write_records(small)
+    small = replace(small, diagnosis=investigation.diagnosis)
+    write_records(small, source)
     return small
 
 
@@ -163,36 +202,46 @@ def shrink_on_nodes(
         finished,
         failed=rate.failed,
         tried=rate.tried,
+        rate=rate,
         identity=identity,
+        source=first.directory,
     )
-    small = replace(small, rate=rate, diagnosis=investigation.diagnosis)
+    small = replace(small, diagnosis=investigation.diagnosis_for(spec))
     write_records(small, first.directory, experiments.counts(first.spec))
     return small
 
 
 def write_records(
-    small: SmallRun, original: Path | None = None, repeats: Counts = _UNMEASURED
+    small: SmallRun, source: Path | None = None, repeats: Counts = _UNMEASURED
 ) -> None:
-    """Record the finding in the small run's directory, and in that of the ``original`` run.
+    """Record the finding in the small run's directory, and in that of the run that was shrunk.
 
     Args:
-        repeats: the outcomes of the search's runs of the original spec.
+        repeats: the outcomes of the search's runs of the spec of ``source``.
     """
     directory = small.finished.directory
     assert directory is not None
-    if directory != original:
+    if directory != source:
         record = FindingRecord(
-            identity=small.identity, rate=small.rate, diagnosis=small.diagnosis
+            identity=small.identity,
+            rate=small.rate,
+            diagnosis=small.diagnosis,
+            original=link_to(_original_of(source, small.identity), directory) if source else "",
         )
         write_record(directory, record)
-    if original is None:
+    if source is None:
         return
-    record = record_of(original, small.identity)
+    record = record_of(source, small.identity)
     record = replace(record, rate=record.rate + repeats)
     if small.diagnosis.established or not (record.diagnosis and record.diagnosis.established):
-        shrunk = record.shrunk if directory == original else str(directory.absolute())
+        shrunk = record.shrunk if directory == source else link_to(directory, source)
         record = replace(record, diagnosis=small.diagnosis, shrunk=shrunk)
-    write_record(original, record)
+    write_record(source, record)
+
+
+def _original_of(source: Path, identity: Identity) -> Path:
+    """Return the run that has not been shrunk from any other one."""
+    return linked_run(source, record_of(source, identity).original) or source
 
 
 def _with_final_phase(spec: TestSpec, catalog: Catalog) -> TestSpec:
@@ -211,10 +260,20 @@ def with_test(
     *,
     failed: int,
     tried: int,
+    rate: Counts = _UNMEASURED,
     identity: Identity | None = None,
+    source: Path | None = None,
 ) -> SmallRun:
-    """Write the pytest file into the run's directory."""
+    """Write the pytest file into the run's directory. ``source`` is the run that was shrunk."""
     assert finished.directory is not None
+    original = None
+    if identity is not None:
+        symptoms = [name.partition(":")[0] for name in identity.symptoms]
+        if symptoms and {kind, kind_id(kind)}.isdisjoint(symptoms):
+            kind = symptoms[0]
+        directory = source and _original_of(source, identity)
+        if directory and directory != finished.directory and is_run(directory):
+            original = read_spec(directory / "spec.json")
     path = finished.directory / file_name(kind)
     system = make_system(shrunk.spec, catalog)
     text = python_test(
@@ -223,14 +282,14 @@ def with_test(
         kind,
         str(finished),
         catalog=catalog,
-        failed=failed,
-        tried=tried,
+        rate=rate,
         is_invalid=finished.invalid,
         identity=identity,
+        original=original,
     )
     try:
         path.write_text(text, encoding="utf-8")
     except OSError as error:
         raise HostError(f"cannot write {path}: {error.strerror}") from error
     small = SmallRun(shrunk=shrunk, finished=finished, test=path, failed=failed, tried=tried)
-    return replace(small, identity=identity or small.identity)
+    return replace(small, rate=rate, identity=identity or small.identity)

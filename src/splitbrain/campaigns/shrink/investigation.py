@@ -21,7 +21,7 @@ from splitbrain.campaigns.shrink.spec import (
     with_plain_faults,
     without_node,
 )
-from splitbrain.campaigns.shrink.statement import diagnosis_of
+from splitbrain.campaigns.shrink.statement import diagnosis_of, stronger_remark
 from splitbrain.campaigns.shrink.trials import Trials
 from splitbrain.checkers.bands import fault_bands
 from splitbrain.contracts.spec import TestSpec
@@ -132,6 +132,13 @@ class Investigation:
             self._candidates.unavailable(best),
             are_withheld=self._candidates.has_existing_nodes,
         )
+
+    def diagnosis_for(self, saved: TestSpec) -> Diagnosis:
+        """Return the diagnosis, with a remark if it describes a weaker test than the saved one."""
+        diagnosis, path = self.diagnosis, self.experiments.path
+        if path.index(saved) >= path.index(self.experiments.bases["settings"]):
+            return diagnosis
+        return replace(diagnosis, statement=f"{diagnosis.statement}; {stronger_remark(saved)}")
 
 
 def _fault_names(spec: TestSpec) -> set[str]:

@@ -17,6 +17,7 @@ from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.results.findings.confidence import CONFIDENCE, Counts, passes_needed
+from splitbrain.results.findings.decision import ORIGINAL_PASSES
 from splitbrain.results.findings.identity import Identity
 from splitbrain.results.text import without_verdict
 from splitbrain.runner.catalog import Catalog
@@ -45,11 +46,11 @@ def python_test(
     verdict: str,
     *,
     catalog: Catalog | None = None,
-    failed: int = 1,
-    tried: int = 1,
+    rate: Counts | None = None,
     seeded: bool = True,
     is_invalid: bool = True,
     identity: Identity | None = None,
+    original: TestSpec | None = None,
 ) -> str:
     """Return the source of a test that fails for as long as the system has the bug.
 
@@ -58,29 +59,41 @@ def python_test(
         kind: the anomaly kind, from which the test's name is derived.
         verdict: the whole text of the verdict, which becomes the docstring.
         catalog: the catalog with the spec's plugins, which determines the names of options.
-        failed: the number of fresh runs that produced the anomaly. It is ignored for a simulation,
-            whose seed always fails.
-        tried: the total number of those runs, or 0 if the failure rate was not measured.
+        rate: how often the test has failed, which for a simulation counts only other seeds.
         seeded: whether the test uses the spec's seed, instead of a new one for each run.
         is_invalid: whether the verdict is invalid, instead of unknown.
         identity: the finding. Without it, any failure fails the test.
+        original: the test from which ``spec`` was shrunk.
     """
     name = file_name(kind).removesuffix(".py")
     docstring = _docstring(without_verdict(verdict, INVALID if is_invalid else UNKNOWN))
-    rate = Counts() if spec.is_simulated or not tried else Counts(failed, tried)
-    settings = settings_of(spec, system, catalog)
-    arguments = [f"{_literal(spec.workload)},"]
-    for field, names in msgspec.to_builtins(identity or {}).items():
-        arguments += _names(field, list(names))
-    if rate.tried:
-        arguments.append(f"failure_rate=({failed}, {tried}),  # {rate} runs failed")
-    arguments += _arguments(spec, settings, seeded=seeded)
+    rate = rate or Counts()
+
+    def call(test: TestSpec, comment: str, rule: Sequence[str]) -> list[str]:
+        arguments = [f"{_literal(test.workload)},"]
+        for field, names in msgspec.to_builtins(identity or {}).items():
+            arguments += _names(field, list(names))
+        arguments += [
+            *rule,
+            *_arguments(test, settings_of(test, system, catalog), seeded=seeded),
+        ]
+        indented = (f"        {line}" for line in arguments)
+        return [f"    # {comment}", "    splitbrain_verify(", *indented, "    )"]
+
     runs = f"{passes_needed(rate)} {'further seeds' if spec.is_simulated else 'runs'}"
     lines = [f"def {name}(splitbrain_verify):", *docstring]
-    lines += [
-        f"    # The bug is gone with {CONFIDENCE:.0%} confidence once {runs} have passed."
-    ]
-    lines += ["    splitbrain_verify(", *(f"        {line}" for line in arguments), "    )"]
+    lines += call(
+        spec,
+        f"The bug is gone with {CONFIDENCE:.0%} confidence once {runs} have passed.",
+        [f"failure_rate=({rate.failed}, {rate.tried}),  # {rate} runs failed"]
+        if rate.tried
+        else [],
+    )
+    if original is not None:
+        comment = (
+            "A change of timing can hide the bug from that test, so its original runs too."
+        )
+        lines += call(original, comment, [f"passes={ORIGINAL_PASSES},"])
     return "\n".join((*lines, ""))
 
 

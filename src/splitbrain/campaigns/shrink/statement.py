@@ -77,6 +77,12 @@ def diagnosis_of(
     )
 
 
+def stronger_remark(saved: TestSpec) -> str:
+    """Explain why the saved test has more than the cause needs."""
+    faults = _listed([noun(name) for name in names_of(started_faults(saved.schedule))])
+    return f"the saved test is a stronger one{faults and f' with {faults}'}, which fails more often"
+
+
 def _without_schedule(experiments: Experiments) -> Diagnosis:
     """Describe a failure that no schedule of faults has reproduced."""
     best = experiments.bases["faults"]
@@ -125,7 +131,10 @@ def _comparison(
         return f"the smallest test always fails with its seed{passes}"
     counts = experiments.counts(base)
     parts = [f"{counts} {runs} failed"]
-    if not counts.failed:
+    if not counts.failed and base.is_simulated:
+        others = f", and with {counts} other seeds" if counts.tried else ""
+        parts = [f"it fails with its seed{others}"]
+    elif not counts.failed:
         parts = ["it failed once" + (f", but in {counts} further runs" if counts.tried else "")]
     parts += (f"{experiments.counts(each.spec)} {each.change}" for each in controls)
     return ", ".join(parts[:-1]) + ", and " + parts[-1] if controls else parts[0]

@@ -10,7 +10,6 @@ from splitbrain.campaigns.shrink.execution import (
     SmallRun,
     shrink_on_nodes,
     shrink_spec,
-    write_records,
     write_small_run,
 )
 from splitbrain.campaigns.shrink.investigation import Investigation
@@ -87,10 +86,9 @@ def shrink_subject(
         shrunk = investigation.shrunk(
             investigation.trials.failure(investigation.experiments.best)
         )
-    small = write_small_run(shrunk, kind, catalog, store)
-    if small.failed:
-        write_records(small, first.directory)
-    return small
+    return write_small_run(
+        shrunk, kind, catalog, store, source=first.directory, sought=identity
+    )
 
 
 def _result_of(run: StoredRun, result: Result, catalog: Catalog) -> RunResult:

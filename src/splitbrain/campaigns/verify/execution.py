@@ -14,8 +14,8 @@ from splitbrain.campaigns.verify.trials import Build, Trial
 from splitbrain.env.removal import remove_directory
 from splitbrain.errors import SplitbrainError
 from splitbrain.results.findings.confidence import Counts
-from splitbrain.results.findings.decision import Answer, Decision
-from splitbrain.results.findings.identity import Identity, counts_of
+from splitbrain.results.findings.decision import ORIGINAL_PASSES, Answer, Decision
+from splitbrain.results.findings.identity import Identity, Outcome, counts_of
 from splitbrain.results.findings.verification import BuildRuns, OtherFinding, Reason
 
 _ERRORS_MAX: Final = 2
@@ -39,6 +39,11 @@ class Arm:
     @property
     def has_failed(self) -> bool:
         return self._failure is not None
+
+    def symptom(self, identity: Identity) -> str:
+        """Return the symptom that the first failure has shown, or "" if there was none."""
+        damage = identity.find(self._failure.damages) if self._failure else None
+        return damage.symptoms[0] if damage else ""
 
     @property
     def is_broken(self) -> bool:
@@ -84,19 +89,21 @@ class Arm:
             self._reports[trial.directory] = self._build.report(trial)
         return str(self._reports[trial.directory])
 
-    def decision(self, identity: Identity, earlier: Counts, confidence: float) -> Decision:
-        """Evaluate all trials again, because the identity may have grown since they ran."""
-        decision = Decision(earlier, confidence)
-        for trial in self.trials:
-            if not trial.has_same_seed:
-                decision.add(trial.outcome(identity))
+    def decide(self, identity: Identity, decision: Decision) -> Decision:
+        """Add the outcomes of all trials to a new decision, and return it."""
+        for outcome in self._outcomes(identity):
+            decision.add(outcome)
         return decision
 
     def counts(self, identity: Identity) -> Counts:
-        return counts_of(t.outcome(identity) for t in self.trials if not t.has_same_seed)
+        return counts_of(self._outcomes(identity))
+
+    def _outcomes(self, identity: Identity) -> list[Outcome]:
+        """Evaluate all trials again, because the identity may have grown since they ran."""
+        return [trial.outcome(identity) for trial in self.trials if not trial.has_same_seed]
 
     def summary(self, identity: Identity) -> BuildRuns:
-        outcomes = Counter(t.outcome(identity) for t in self.trials if not t.has_same_seed)
+        outcomes = Counter(self._outcomes(identity))
         failure = self._failure
         return BuildRuns(
             failed=outcomes["failed"],
@@ -119,6 +126,8 @@ class Verification:
 
     Args:
         earlier: how often the test failed with the bug. With an old build, its runs are used instead.
+        original: the new build with the test from which this one was shrunk. It runs once the
+            shrunk test has passed often enough or cannot tell, and must pass as well.
         is_measured: whether the new build's counts suffice. Until then, runs continue even if the
             answer is known.
 
@@ -134,24 +143,45 @@ class Verification:
         old: Build | None = None,
         *,
         confidence: float,
+        original: Build | None = None,
         is_measured: Callable[[Counts], bool] = lambda _: True,
     ) -> None:
         self.identity = identity
         self.new, self.old = Arm(new), Arm(old) if old else None
+        self.original = Arm(original) if original else None
         self._earlier, self._confidence, self._is_measured = earlier, confidence, is_measured
 
     @property
     def decision(self) -> Decision:
         rate = self.old.counts(self.identity) if self.old else self._earlier
-        return self.new.decision(self.identity, rate, self._confidence)
+        return self.new.decide(self.identity, Decision(rate, self._confidence))
 
     @property
     def answer(self) -> Answer:
+        if self.original and self.original.has_failed:
+            return "present"
+        if self.original and self._first_answer == "gone":
+            return self._original_decision.answer
+        return self._first_answer
+
+    @property
+    def passes_left(self) -> int:
+        further = self._original_decision.passes_left if self.original else 0
+        return self.decision.passes_left + further
+
+    @property
+    def _first_answer(self) -> Answer:
+        """The answer without the original test."""
         if self.new.has_failed:
             return "present"
         if self.old and not self.old.counts(self.identity).failed:
             return "unknown"
         return self.decision.answer
+
+    @property
+    def _original_decision(self) -> Decision:
+        decision = Decision(passes=ORIGINAL_PASSES)
+        return self.original.decide(self.identity, decision) if self.original else decision
 
     def run(self, seconds: float, is_interrupted: Callable[[], bool]) -> Reason | None:
         """Repeat the test. Return None if there is an answer, and otherwise the reason."""
@@ -168,9 +198,15 @@ class Verification:
             except KeyboardInterrupt:
                 reason = "interrupted"
                 break
-            needs_old = arm is self.new and self.answer == "unknown"
-            arm = self.old if self.old and needs_old else self.new
+            arm = self._arm_after(arm)
         return reason if self.answer == "unknown" else None
+
+    def _arm_after(self, arm: Arm) -> Arm:
+        if self.answer != "unknown":
+            return self.new
+        if self.original and (self._first_answer == "gone" or self.decision.is_stalled):
+            return self.original
+        return self.old if self.old and arm is self.new else self.new
 
     def _learn_from(self, trial: Trial | None) -> None:
         """Findings that have occurred beside this one do not hide it."""
@@ -182,13 +218,14 @@ class Verification:
 
     def _obstacle(self) -> Reason | None:
         """Return why further runs cannot lead to an answer."""
-        if self.new.is_broken or (self.old and self.old.is_broken):
+        if any(arm and arm.is_broken for arm in (self.new, self.old, self.original)):
             return "error"
-        if self.decision.is_stalled:
-            return "undecided"
+        if self._first_answer == "gone" or self.decision.is_stalled:
+            may_fail = self.original and not self._original_decision.is_finished
+            return None if may_fail or self.answer == "gone" else "undecided"
         if self.old is None:
             return None
-        old = self.old.decision(self.identity, self._earlier, self._confidence)
+        old = self.old.decide(self.identity, Decision(self._earlier, self._confidence))
         if old.is_stalled:
             return "undecided"
         return "old-build-passes" if old.answer == "gone" else None

@@ -17,6 +17,7 @@ from splitbrain.env.signals import Signals
 from splitbrain.harness.driver import Progress
 from splitbrain.results.findings.damage import damages_of
 from splitbrain.results.findings.identity import Identity
+from splitbrain.results.verdict_text.evidence import anomaly_headline
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.report import rewrite_report
 from splitbrain.runner.resolve import resolve
@@ -85,12 +86,17 @@ class RunBuild:
             raise KeyboardInterrupt
         damages = damages_of(finished.result, finished.history if finished.invalid else ())
         may_be_cut_short = ends_early and (bool(stop_reason) or not finished.valid)
-        if may_be_cut_short and identity.find(damages) is None:
+        damage, sentence = identity.find(damages), finished.sentence
+        if may_be_cut_short and damage is None:
             self._may_end_early = False
+        if damage and damage.kinds:  # the verdict may begin with another finding
+            sentence = (
+                f"INVALID: {anomaly_headline(damage.kinds[0].example, finished.history)[0]}"
+            )
         return Trial(
             directory=directories[0],
             result=finished.result,
-            sentence=finished.sentence,
+            sentence=sentence,
             damages=damages,
             may_be_cut_short=may_be_cut_short,
             has_same_seed=has_same_seed,

@@ -24,7 +24,12 @@ from splitbrain.env.signals import Signals
 from splitbrain.errors import HostError, MalformedFile, PluginError, RequestError
 from splitbrain.results.findings.confidence import Counts, chance_of_passes
 from splitbrain.results.findings.identity import Identity
-from splitbrain.results.findings.record import FindingRecord, record_of, write_record
+from splitbrain.results.findings.record import (
+    FindingRecord,
+    linked_run,
+    record_of,
+    write_record,
+)
 from splitbrain.results.findings.verification import Reason, VerifyOutput, percent
 from splitbrain.results.runs import is_run, point_latest, read_spec
 from splitbrain.results.stored_sweeps import is_attempt, is_sweep
@@ -82,6 +87,8 @@ class _Plan(msgspec.Struct, frozen=True, kw_only=True):
     """The test to repeat.
 
     Attributes:
+        original_directory: the run from which this one was shrunk.
+        original: the new build with the test of that run, if it still exists.
         same_tests: the builds whose failure rate is that of the stored test.
     """
 
@@ -89,6 +96,8 @@ class _Plan(msgspec.Struct, frozen=True, kw_only=True):
     record: FindingRecord
     new: Build
     old: Build | None = None
+    original_directory: Path | None = None
+    original: Build | None = None
     same_tests: tuple[Build, ...]
     is_simulated: bool = False
 
@@ -102,8 +111,6 @@ def verify(request: VerifyRequest, display: Display) -> VerifyOutput:
     """
     began_s = time.monotonic()
     path, kind = locate(request.finding, request.store, request.kind)
-    if path.name == "latest":  # the new runs move this link
-        path = path.parent / path.readlink() if path.is_symlink() else path
     signals = Signals(own_process=True)
 
     def show_progress(_state: object = None) -> None:
@@ -112,7 +119,7 @@ def verify(request: VerifyRequest, display: Display) -> VerifyOutput:
         if verification.old:
             text += f"; old build: {verification.old.counts(verification.identity)} failed"
         elif verification.answer == "unknown":
-            text += f", {verification.decision.passes_left} more must pass"
+            text += f", {verification.passes_left} more must pass"
         is_present = verification.answer == "present"
         display.progress(f"present; measuring the rate: {text}" if is_present else text)
 
@@ -131,6 +138,7 @@ def verify(request: VerifyRequest, display: Display) -> VerifyOutput:
         plan.new,
         plan.old,
         confidence=request.confidence,
+        original=plan.original,
         is_measured=partial(_is_measured, plan, request.runs_min),
     )
     with _keeping_latest(request.store), signals.campaign():
@@ -172,37 +180,40 @@ def _run_plan(
     plugins = stored_plugins(path) if is_run(path) else ()
     with _loading():
         subject = subject_of(path, request.new.load or plugins, kind)
-    record = subject.record
-    if request.uses_shrunk and (shrunk := _shrunk_record(record)) is not None:
-        path, record = Path(record.shrunk), shrunk
-        display.note("note", "repeating the shrunk test; --original repeats the complete one")
+    path, record, original = _chosen_test(path, subject.record, request.uses_shrunk, display)
     display.note("test", str(path))
     stored = read_spec(path / "spec.json")
     same_tests = []
 
-    def build_of(choice: BuildChoice, catalog: Catalog, label: str) -> Build:
-        spec, notes = rerun_spec(stored, catalog, choice.options)
-        for note in notes:
+    def build_of(test: TestSpec, choice: BuildChoice, catalog: Catalog, label: str) -> Build:
+        spec, notes = rerun_spec(test, catalog, choice.options)
+        for note in notes if test is stored else ():
             display.note(label, note)
         check_options(catalog.scoped(spec), catalog)
         try:
             build = RunBuild(spec, catalog, request.store, signals, progress)
         except RequestError as error:
             raise BrokenBuild(error.with_notes) from error
-        if _is_same_test(stored, spec, choice, catalog):
+        if test is stored and _is_same_test(stored, spec, choice, catalog):
             same_tests.append(build)
         return build
 
-    new, old = build_of(request.new, subject.catalog, "note"), None
+    new, old = build_of(stored, request.new, subject.catalog, "note"), None
     if request.old is not None:
         with _loading():
             catalog = stored_catalog(path, request.old.load or plugins)
-        old = build_of(request.old, catalog, "old")
+        old = build_of(stored, request.old, catalog, "old")
+    original_build = None
+    if original and is_run(original):
+        complete = read_spec(original / "spec.json")
+        original_build = build_of(complete, request.new, subject.catalog, "note")
     return _Plan(
         directory=path,
         record=record,
         new=new,
         old=old,
+        original_directory=original,
+        original=original_build,
         same_tests=tuple(same_tests),
         is_simulated=stored.is_simulated,
     )
@@ -219,12 +230,25 @@ def _loading() -> Iterator[None]:
         raise
 
 
-def _shrunk_record(record: FindingRecord) -> FindingRecord | None:
-    """Return the record of the shrunk run, if that still exists and has failed again."""
-    if not (record.shrunk and is_run(Path(record.shrunk))):
-        return None
-    shrunk = record_of(Path(record.shrunk), record.identity)
-    return shrunk if shrunk.rate.failed else None
+def _chosen_test(
+    path: Path, record: FindingRecord, uses_shrunk: bool, display: Display
+) -> tuple[Path, FindingRecord, Path | None]:
+    """Return the run to repeat, its record, and the run from which it was shrunk, if any."""
+    original, shrunk = linked_run(path, record.original), linked_run(path, record.shrunk)
+    if original and not uses_shrunk:
+        if not is_run(original):
+            raise RequestError(
+                f"{path} was shrunk from {original}, which no longer exists. Omit --original"
+            )
+        return original, record_of(original, record.identity), None
+    if uses_shrunk and shrunk and is_run(shrunk):
+        shrunk_record = record_of(shrunk, record.identity)
+        if shrunk_record.rate.failed:
+            display.note(
+                "note", "repeating the shrunk test; --original repeats the complete one"
+            )
+            return shrunk, shrunk_record, original or path
+    return path, record, original
 
 
 def _is_same_test(
@@ -299,10 +323,12 @@ def _output(
         chance=None
         if is_present
         else chance_of_passes(decision.earlier, decision.counts.tried),
-        passes_left=None if is_present else decision.passes_left,
+        passes_left=None if is_present else verification.passes_left,
         rate=decision.earlier,
         build=verification.new.summary(identity),
         old_build=verification.old.summary(identity) if verification.old else None,
+        original_test=str(plan.original_directory) if plan.original_directory else None,
+        original=verification.original.summary(identity) if verification.original else None,
         recorded=recorded,
         seconds=round(seconds, 3),
     )
@@ -313,9 +339,14 @@ def _headline(identity: Identity, verification: Verification, reason: Reason | N
         return "CANNOT TELL: the old build fails only with the original seed"
     if reason is not None:
         return f"CANNOT TELL: {_REASONS[reason]}"
-    name = identity.symptoms[0].partition(":")[0]  # without the message of a crash
-    if verification.answer == "present":
-        return f"PRESENT: {name} occurred again"
+    shown, where = verification.new.symptom(identity), ""
+    if not shown and verification.original:
+        shown, where = verification.original.symptom(identity), " in the original test"
+    name = (shown or identity.symptoms[0]).partition(":")[0]  # without the message of a crash
+    if shown in identity.symptoms:
+        return f"PRESENT: {name} occurred again{where}"
+    if shown:
+        return f"PRESENT: {name} occurred{where}, which is another symptom of the finding"
     decision = verification.decision
     return (
         f"GONE: {name} did not occur in {plural(decision.counts.tried, 'run')} "

@@ -16,7 +16,7 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
     """A finished repetition.
 
     Attributes:
-        sentence: the first line of its verdict.
+        sentence: the headline of the finding if it has occurred, and otherwise that of the verdict.
         may_be_cut_short: whether a failure may have ended it early, so that it cannot pass.
         has_same_seed: whether it is a simulation with the finding's own seed. That seed was selected
             because it fails, and any change may shift its schedule, so it says nothing about a rate.

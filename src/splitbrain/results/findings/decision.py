@@ -7,7 +7,6 @@ from typing import Final, Literal
 from splitbrain.results.findings.confidence import (
     CONFIDENCE,
     Counts,
-    is_gone,
     passes_needed,
 )
 from splitbrain.results.findings.identity import Outcome, counts_of
@@ -31,11 +30,17 @@ class Decision:
     >>> decision.answer, decision.passes_left, decision.is_finished
     ('unknown', 2, False)
 
+    Args:
+        passes: a fixed number of passes that suffices, regardless of the failure rate.
+
     Attributes:
         earlier: how often the test failed on a build that has the bug. It may grow between runs.
     """
 
-    def __init__(self, earlier: Counts | None = None, confidence: float = CONFIDENCE) -> None:
+    def __init__(
+        self, earlier: Counts | None = None, confidence: float = CONFIDENCE, *, passes: int = 0
+    ) -> None:
+        self._passes = passes
         self.earlier = earlier or Counts()
         self.confidence = confidence
         self.outcomes: list[Outcome] = []
@@ -49,15 +54,15 @@ class Decision:
 
     @property
     def answer(self) -> Answer:
-        counts = self.counts
-        if counts.failed:
+        if self.counts.failed:
             return "present"
-        return "gone" if is_gone(self.earlier, counts.tried, self.confidence) else "unknown"
+        return "unknown" if self.passes_left else "gone"
 
     @property
     def passes_left(self) -> int:
         """How many more runs must pass before the finding is gone, unless one has failed."""
-        return max(0, passes_needed(self.earlier, self.confidence) - self.counts.tried)
+        needed = self._passes or passes_needed(self.earlier, self.confidence)
+        return max(0, needed - self.counts.tried)
 
     @property
     def is_stalled(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Final
 
@@ -25,13 +26,29 @@ class FindingRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
         identity: how to recognize it.
         rate: how often it recurred when this run's spec was repeated.
         diagnosis: its cause, if ``shrink`` has searched for it.
-        shrunk: the directory of a smaller run that shows it.
+        shrunk: the link to a smaller run that shows it. See ``link_to``.
+        original: the link to the run from which this one was shrunk, in one or more steps.
     """
 
     identity: Identity
     rate: Counts = Counts()
     diagnosis: Diagnosis | None = None
     shrunk: str = ""
+    original: str = ""
+
+
+def link_to(run: Path, directory: Path) -> str:
+    """Return a path that leads from ``directory`` to another run, even after both have moved."""
+    return os.path.relpath(run.resolve(), directory.resolve())
+
+
+def linked_run(directory: Path, link: str) -> Path | None:
+    """Return the directory that a link of a run's record names. It may no longer exist."""
+    if not link:
+        return None
+    run, working = (directory / link).resolve(), Path.cwd()
+    is_short = not directory.is_absolute() and run.is_relative_to(working)
+    return run.relative_to(working) if is_short else run
 
 
 def read_records(directory: Path) -> list[FindingRecord]:

@@ -79,6 +79,9 @@ class VerifyOutput(msgspec.Struct, frozen=True, kw_only=True):
             there is one, and otherwise from earlier runs.
         build: the runs of the build in question.
         old_build: the runs of the old build, or null.
+        original_test: the directory of the run from which the test was shrunk, or null.
+        original: the runs of that test on the build in question. It is null if there is no such
+            test, or if its directory no longer exists.
         recorded: the failure rate that was saved for later verifications, or null.
         seconds: the wall-clock time.
     """
@@ -94,6 +97,8 @@ class VerifyOutput(msgspec.Struct, frozen=True, kw_only=True):
     rate: Counts
     build: BuildRuns
     old_build: BuildRuns | None
+    original_test: str | None
+    original: BuildRuns | None
     recorded: Counts | None
     seconds: float
 
@@ -116,9 +121,9 @@ def verification_text(output: VerifyOutput) -> str:
 
 
 def _evidence(output: VerifyOutput) -> Iterator[tuple[str, str]]:
-    build, old = output.build, output.old_build
-    if build.summary:
-        yield "verdict", build.summary
+    build, old, original = output.build, output.old_build, output.original
+    if summary := build.summary or (original and original.summary):
+        yield "verdict", summary
     yield "new" if old else "runs", _counts_text(build)
     if old:
         yield "old", _counts_text(old)
@@ -129,6 +134,14 @@ def _evidence(output: VerifyOutput) -> Iterator[tuple[str, str]]:
             "earlier",
             "the failure rate was not measured, so all rates count as equally likely",
         )
+    if original and (
+        original.same_seed
+        or original.failed
+        or original.passed
+        or original.other
+        or original.unknown
+    ):
+        yield "original", f"{_counts_text(original)} ({output.original_test})"
     if output.verdict == "gone":
         assert output.chance is not None
         yield (
@@ -140,7 +153,10 @@ def _evidence(output: VerifyOutput) -> Iterator[tuple[str, str]]:
             "limit",
             f"a remaining rate below {rare:.0%} could be missed; --runs lowers this limit",
         )
-    for label, runs in (("problem", build), ("old", old)):
+        if output.original_test and not original:
+            risk = "a shrunk test can miss the bug after a change of timing"
+            yield "limit", f"{risk}, and its original no longer exists: {output.original_test}"
+    for label, runs in (("problem", build), ("problem", original), ("old", old)):
         if runs and runs.problem:
             yield label, runs.problem
 
@@ -166,11 +182,15 @@ def _counts_text(runs: BuildRuns) -> str:
 
 
 def _reports(output: VerifyOutput) -> Iterator[tuple[str, str]]:
-    if output.build.report:
-        yield "report", output.build.report
+    if report := output.build.report or (output.original and output.original.report):
+        yield "report", report
     if output.old_build and output.old_build.report:
         yield "old", output.old_build.report
-    for where, runs in (("", output.build), (" of the old build", output.old_build)):
+    for where, runs in (
+        ("", output.build),
+        (" of the original test", output.original),
+        (" of the old build", output.old_build),
+    ):
         for other in runs.other_findings if runs else ():
             yield (
                 "other",
@@ -182,15 +202,24 @@ def _advice(output: VerifyOutput) -> Iterator[tuple[str, str]]:
     if output.recorded:
         yield "saved", f"the failure rate, {output.recorded} runs, for the next verification"
     if output.verdict == "present":
-        yield "next", "fix the bug, and verify again"
+        flag = (
+            "" if output.build.report else "; --original skips the shrunk test, which missed it"
+        )
+        yield "next", f"fix the bug, and verify again{flag}"
         return
-    if output.verdict == "gone" and output.build.other_findings:
+    has_others = output.build.other_findings or (
+        output.original and output.original.other_findings
+    )
+    if output.verdict == "gone" and has_others:
         yield "next", "read the reports of the other findings, which may have the same cause"
     elif output.reason == "budget":
         left = plural(output.passes_left or 1, "more run")
         yield "next", f"allow more --minutes; at least {left} would have had to pass"
     elif output.reason == "undecided":
-        yield "next", "fix what keeps the runs from passing, or verify a shrunk run"
+        other = "verify a shrunk run"
+        if output.original and not output.build.passed:
+            other = "add --original"
+        yield "next", f"fix what keeps the runs from passing, or {other}"
     elif output.reason == "old-build-passes":
         yield (
             "next",

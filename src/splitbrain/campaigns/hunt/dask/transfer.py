@@ -86,7 +86,9 @@ def unpack_reply(packed: Packed[Reply], task: RealTask, worker: str, catalog: Ca
             finished,
             failed=value.failed,
             tried=value.tried,
+            rate=value.rate,
             identity=value.identity,
+            source=task.first.directory,
         )
         value = replace(value, finished=finished, test=written.test)
         write_records(value, task.first.directory)

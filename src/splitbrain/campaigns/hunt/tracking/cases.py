@@ -76,12 +76,13 @@ class OpenCase(msgspec.Struct, kw_only=True, eq=False):
             self._take_rerun(task, reply, failures)
 
     def _take_small_run(self, small: SmallRun, failures: Sequence[Failure]) -> None:
-        finding = replace(self.finding, signature=self.finding.pattern + small.identity)
+        finding = replace(
+            self.finding, signature=self.finding.pattern + small.identity, small=small.shrunk
+        )
         if not finding.spec.is_simulated:
             counts = small if small.tried else finding  # there may have been no time to measure
             finding = replace(
                 finding,
-                small=small.shrunk,
                 failed=counts.failed,
                 tried=counts.tried,
                 rate=small.rate,

@@ -154,7 +154,14 @@ class SimulationPolicy(HuntPolicy):
             return FollowUp(state.make_run(finding.spec, report=True), "confirming")
         if finding.small is not None and not finding.test:
             store = str(state.records.runs)
-            report = Report(state.next_number(), finding.small, finding.kind, store)
+            report = Report(
+                state.next_number(),
+                finding.small,
+                finding.kind,
+                store,
+                finding.directory,
+                finding.pattern,
+            )
             return FollowUp(report, "confirming")
         if case.needs_only_report or finding.small is not None:
             return None

@@ -47,7 +47,9 @@ from splitbrain.contracts.test import Test
 from splitbrain.env.native_crash import ClientCrash, crash_error
 from splitbrain.env.signals import Signals
 from splitbrain.errors import HostError, Unsupported, error_with_origin
+from splitbrain.results.findings.identity import Identity
 from splitbrain.results.hunts import Finding, Shrunk
+from splitbrain.results.runs import is_run
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.cpu_time import cpu_s
 from splitbrain.runner.pool import WorkerExit, WorkerPool
@@ -92,12 +94,19 @@ class Shrink(msgspec.Struct, frozen=True):
 
 
 class Report(msgspec.Struct, frozen=True):
-    """Run a shrunk spec, and write a report and a pytest file that demonstrate the bug."""
+    """Run a shrunk spec, and write a report and a pytest file that demonstrate the bug.
+
+    Attributes:
+        source: the directory of the run that was shrunk, or "".
+        sought: the finding in that run.
+    """
 
     number: int
     small: Shrunk
     kind: str
     store: str
+    source: str = ""
+    sought: Identity | None = None
 
     @property
     def spec(self) -> TestSpec:
@@ -189,7 +198,15 @@ def perform(
         if isinstance(task, Shrink):
             value = _shrink(task, catalog)
         elif isinstance(task, Report):
-            value = write_small_run(task.small, task.kind, catalog, Path(task.store))
+            source = Path(task.source) if task.source and is_run(Path(task.source)) else None
+            value = write_small_run(
+                task.small,
+                task.kind,
+                catalog,
+                Path(task.store),
+                source=source,
+                sought=task.sought,
+            )
         elif isinstance(task, ShrinkConfiguration):
             value = shrink_finding(
                 task.first,
