@@ -15,6 +15,7 @@ from splitbrain.campaigns.shrink.candidates import Candidates
 from splitbrain.campaigns.shrink.experiments import Experiments, key_of
 from splitbrain.campaigns.shrink.promises import Promises
 from splitbrain.campaigns.shrink.schedules import name_of, scope_of, started_faults
+from splitbrain.campaigns.shrink.search import size_of
 from splitbrain.campaigns.shrink.statement import diagnosis_of
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.contracts.fault import Fault
@@ -58,7 +59,7 @@ class Store(sb.SystemUnderTest):
         return dict.fromkeys(("sync", "quorum", "acks", "cache", "segment"), 1)
 
     def program(self, spec, node, links):
-        return sb.Program(name="store", argv=("true",))
+        return sb.Program(name="store", argv=("python3", "-m", "store"))
 
     class Deployment(sb.Deployment):
         async def is_leader(self, node):
@@ -366,3 +367,53 @@ def test_first_run_is_returned_if_no_other_run_fails(obstacle, tmp_path, monkeyp
     assert read_records(nodes.first.directory)[0].rate == small.rate
     assert nodes.now_s <= seconds
     assert obstacle != "signal" or len(nodes.runs) == 1
+
+
+def shrink_simulation(monkeypatch, tmp_path, kind_of, **fields):
+    """Save a simulated script with a power loss, of which each run shows ``kind_of`` its spec."""
+
+    def run(test, _catalog, *, store):
+        spec = getattr(test, "spec", test)
+        return result_of(spec, kind_of(spec), store)
+
+    monkeypatch.setattr(trials, "run", run)
+    monkeypatch.setattr(execution, "run", run)
+    power = tuple(
+        replace(fault, f=fault.f.replace("kill", "power"), targets=("n1",))
+        for fault in RECORDED[:2]
+    )
+    spec = replace(SPEC, substrate="sim", nemesis=(), schedule=power, operations=OPERATIONS)
+    spec = replace(spec, **{"options": {"sync": 1, "acks": 1, "recovery-seconds": 0}, **fields})
+    shrunk = size_of(result_of(spec, "lost-write"), spec)
+    sought = Identity(symptoms=("stale-read",))
+    return execution.write_small_run(shrunk, "lost-write", CATALOG, tmp_path, 60, sought=sought)
+
+
+def test_weakest_simulation_is_saved_and_its_controls_need_no_final_phase(
+    tmp_path, monkeypatch
+):
+    def kind_of(spec):
+        return "lost-write" if has(spec, "power") or has(spec, "kill") else "no-progress"
+
+    small = shrink_simulation(monkeypatch, tmp_path, kind_of)
+    assert small.diagnosis.needs == ("kill",)
+    assert has(small.finished.spec, "kill")
+    assert small.shrunk.spec == small.finished.spec
+    assert small.rate == Counts(5, 5)
+    text = small.test.read_text()
+    assert "start-power" not in text
+    assert 'symptoms=["stale-read", "lost-write"]' in text
+
+
+def test_rare_simulated_failure_states_its_seed_and_keeps_its_rate(tmp_path, monkeypatch):
+    def kind_of(spec):
+        return "lost-write" if spec.seed == SPEC.seed else ""
+
+    options = {"acks": 1}
+    small = shrink_simulation(
+        monkeypatch, tmp_path, kind_of, schedule=(), operations=(), options=options
+    )
+    assert small.diagnosis.statement == (
+        "needs no fault: it fails with its seed, and with 0 of 3 other seeds"
+    )
+    assert "failure_rate=(0, 3)" in small.test.read_text()

@@ -13,7 +13,7 @@ from splitbrain.campaigns.shrink.investigation import Investigation
 from splitbrain.campaigns.shrink.promises import Promises
 from splitbrain.campaigns.shrink.pytest_file import file_name, python_test
 from splitbrain.campaigns.shrink.search import Search, size_of
-from splitbrain.campaigns.shrink.spec import with_options
+from splitbrain.campaigns.shrink.spec import has_final_phase, with_options
 from splitbrain.checkers.kinds import kind_id
 from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.shared_options import RunOptions
@@ -246,7 +246,7 @@ def _original_of(source: Path, identity: Identity) -> Path:
 
 def _with_final_phase(spec: TestSpec, catalog: Catalog) -> TestSpec:
     """Restore the final phase of a simulation, without which a fixed system cannot be valid."""
-    if not spec.is_simulated or RunOptions.of(spec).recovery_seconds:
+    if has_final_phase(spec):
         return spec
     restored = with_options(spec, spec.options.keys() - RunOptions.named(recovery_seconds=0))
     return restored if run(restored, catalog, store=None).invalid else spec

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from splitbrain.checkers.bands import fault_bands, phase_marks
 from splitbrain.contracts.option import split_list
+from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import Scalar, ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS
@@ -219,6 +220,11 @@ def with_options(spec: TestSpec, names: Iterable[str]) -> TestSpec:
 
 def without_options(spec: TestSpec, names: Iterable[str]) -> TestSpec:
     return with_options(spec, spec.options.keys() - set(names))
+
+
+def has_final_phase(spec: TestSpec) -> bool:
+    """Whether clients get time to succeed after the last fault. A shrunk simulation may give none."""
+    return not spec.is_simulated or bool(RunOptions.of(spec).recovery_seconds)
 
 
 def step_times(spec: TestSpec) -> tuple[int, ...]:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from splitbrain.campaigns.recovery_watch import RecoveryWatch
 from splitbrain.campaigns.shrink.experiments import is_exact, key_of
 from splitbrain.campaigns.shrink.schedules import names_of, started_faults
-from splitbrain.campaigns.shrink.spec import step_times
+from splitbrain.campaigns.shrink.spec import has_final_phase, step_times
 from splitbrain.checkers.bands import effect_of, fault_bands, phase_marks
 from splitbrain.checkers.first_write import is_write
 from splitbrain.contracts.spec import TestSpec
@@ -188,6 +188,8 @@ class Trials:
             is_cut_off = not result.invalid and self.elapsed_s > self._limit_s
             return "unknown" if is_cut_off else outcome
         symptoms = {name for damage in damages for name in damage.symptoms}
+        if not has_final_phase(result.spec) and any(op.type == "ok" for op in result.history):
+            symptoms.discard("no-progress")  # only the final phase could show progress
         if is_exact(result.spec) and symptoms <= set(self._identity.beside):
             outcome = "passed"  # such a script is too short for a valid verdict
         return "unknown" if outcome == "passed" and not _had_effect(result) else outcome

@@ -73,7 +73,7 @@ class Arm:
         if outcome == "failed" and self._failure is None:
             self._failure = trial
             self._report(trial)
-        if outcome == "unknown" and not self._has_unknown:
+        if outcome == "unknown" and not (self._has_unknown or trial.has_same_seed):
             self._has_unknown = True
             self._problem = f"{trial.sentence}: {self._report(trial)}"
         for damage in trial.damages:

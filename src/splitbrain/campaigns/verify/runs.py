@@ -86,6 +86,11 @@ class RunBuild:
             raise KeyboardInterrupt
         damages = damages_of(finished.result, finished.history if finished.invalid else ())
         may_be_cut_short = ends_early and (bool(stop_reason) or not finished.valid)
+        if (
+            not (finished.invalid or RunOptions.of(test.spec).recovery_seconds)
+            and has_same_seed
+        ):
+            damages = ()  # without a final phase, every cluster seems stuck
         damage, sentence = identity.find(damages), finished.sentence
         if may_be_cut_short and damage is None:
             self._may_end_early = False
