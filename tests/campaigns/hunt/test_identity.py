@@ -123,6 +123,11 @@ def test_a_simulated_finding_is_not_gone_while_another_seed_fails(tmp_path):
     assert (ids(result.findings), result.exit_code) == (["minitikv-lost-write"], 1)
 
 
+def test_stale_reads_are_one_finding_whether_or_not_the_write_was_acknowledged(tmp_path):
+    runs = (STALE,), (replace(STALE, write_outcome="unknown"),), (LOST,)
+    assert len(hunt_with(tmp_path, *runs).findings) == 2
+
+
 def test_a_crash_keeps_its_identity_if_ids_and_directories_vary(tmp_path):
     messages = ("/a/20270105T0/n1/wal: lost 9f3a-beef", "/b/c/n2/wal: lost ac1c2de")
     assert len(hunt_with(tmp_path, *((crash(text),) for text in messages)).findings) == 1

@@ -20,6 +20,7 @@ from splitbrain.results.findings.identity import Identity
 from splitbrain.results.verdict_text.evidence import anomaly_headline
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.report import rewrite_report
+from splitbrain.runner.rerun import with_later_seed
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.run import Abandoned, run
 
@@ -112,12 +113,7 @@ class RunBuild:
         self._count += 1
         if not (spec.is_simulated and offset):
             return spec
-        options = dict(spec.options)
-        if not RunOptions.of(spec).recovery_seconds:
-            # Shrinking has removed the final phase, without which no run is valid.
-            for name in RunOptions.named(recovery_seconds=0):
-                del options[name]
-        return replace(spec, seed=spec.seed + offset, options=options)
+        return with_later_seed(spec, offset)
 
     def report(self, trial: Trial) -> Path:
         return rewrite_report(trial.directory, self._catalog)

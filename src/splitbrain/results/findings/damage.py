@@ -23,8 +23,10 @@ from splitbrain.checkers.kinds import (
     NOT_RECOVERED,
     ORDER_KINDS,
     REPLICAS,
+    VANISHED_WRITE,
     concerns_stored_data,
     is_unspecific,
+    kind_id,
 )
 from splitbrain.checkers.runs.replica_comparison import key_entry
 from splitbrain.checkers.verdict import INVALID, Anomaly, Result
@@ -78,10 +80,13 @@ class Damage(msgspec.Struct, frozen=True):
         """The unspecific kinds, such as a wrong total, that the symptoms explain.
 
         The workload determines which of ``ORDER_KINDS`` is reported, so each implies the others.
+        Likewise, it is a matter of chance whether a stale read misses an acknowledged write.
         """
         effects = frozenset(filter(is_unspecific, self.ids))
         if not effects.isdisjoint(ORDER_KINDS):
             effects |= ORDER_KINDS
+        if self.symptoms == (VANISHED_WRITE,):
+            effects |= {kind_id(self.kinds[0].name)} & {"stale-read"}
         return effects.difference(self.symptoms)
 
 
