@@ -113,6 +113,46 @@ def test_view(sweep, system):
     sweep.eventually(lambda: True)
 
 
+ROUTINES = """
+CREATE TABLE payments (n int);
+CREATE SCHEMA billing;
+CREATE FUNCTION pay() RETURNS int LANGUAGE sql AS 'INSERT INTO payments VALUES (1) RETURNING 1';
+CREATE VIEW payment AS SELECT pay() AS n;
+CREATE FUNCTION twice(n int) RETURNS int IMMUTABLE RETURN n * 2;
+CREATE FUNCTION billing."Total"() RETURNS int STABLE LANGUAGE plpgsql
+    AS 'BEGIN IF (random() < 2) THEN RETURN (SELECT twice(count(*)::int) FROM payments); END IF; END';
+CREATE VIEW total AS SELECT billing."Total"();
+CREATE FUNCTION fee() RETURNS int STABLE RETURN 1;
+CREATE FUNCTION billing.fee() RETURNS int RETURN pay();
+CREATE FUNCTION nested() RETURNS int STABLE RETURN pay();
+CREATE FUNCTION deeper() RETURNS int STABLE LANGUAGE plpgsql AS 'BEGIN RETURN nested(); END';
+CREATE FUNCTION viewing() RETURNS int STABLE LANGUAGE sql AS 'SELECT n FROM payment';
+CREATE FUNCTION dynamic() RETURNS void STABLE LANGUAGE plpgsql
+    AS $$BEGIN EXECUTE 'SELECT p' || 'ay()'; END$$;
+CREATE FUNCTION defaulting(n int DEFAULT pay()) RETURNS int STABLE RETURN n;
+CREATE FUNCTION round(text, text) RETURNS int RETURN pay();
+CREATE FUNCTION step(int, int) RETURNS int RETURN pay();
+CREATE AGGREGATE summing(int) (sfunc = step, stype = int);
+"""
+READS = """twice(1) billing."Total"() public.fee() to_regrole('x') *FROM(TABLE"total")t"""
+WRITES = (
+    "billing.fee() nested() deeper() viewing() dynamic() defaulting() round('','') summing(1)"
+)
+
+
+@pytest.mark.sweep(
+    sb.Stack({"db": sb.Service("postgres")}), depth="writes", nemesis="lost-reply"
+)
+def test_functions(sweep):
+    """Each of ``WRITES`` gets a fault, and so does the commit."""
+    with psycopg.connect(sweep.url("db"), autocommit=True) as connection:
+        connection.execute(ROUTINES)
+        queries = [f"SELECT {call}" for call in f"{READS} {WRITES}".split()]
+        queries += ["BEGIN", *["INSERT INTO payments VALUES (twice(1))"] * 3, "COMMIT"]
+        sweep.act(lambda: [connection.execute(query) for query in queries])
+    sweep.eventually(lambda: True)
+
+
 def slow(name, service, **settings):
     stack = sb.Stack({"cache": sb.Service("redis"), "slow": service})
     return pytest.param(name, marks=pytest.mark.sweep(stack, nemesis="lost-reply", **settings))

@@ -1,4 +1,4 @@
-"""Writes that a timer or a view makes, and the time limit of a slow start."""
+"""Writes that a timer, a view or a function makes, and the time limit of a slow start."""
 
 import re
 import shutil
@@ -18,6 +18,7 @@ EXPECTED = {
     "late[tolerated]": "VALID: (?!.*between the startup).*1 struck during startup",
     "view[postgres]": "VALID: the test passed with 7 faults",
     "view[mariadb]": "VALID: the test passed with 7 faults",
+    "functions": "VALID: the test passed with 9 faults at 9 calls",
     "slow[setup]": "not ready after.*ready_s",
     "slow[option]": "not finished its setup.*ready_s",
     "slow[program]": "did not listen.*ready_s",

@@ -28,6 +28,12 @@ from typing import Final, Literal
 import msgspec
 
 from splitbrain.substrates.proxy.details import NO_DETAILS, CallDetails
+from splitbrain.substrates.proxy.knowledge import (
+    NO_CATALOG,
+    NO_RANDOM_NAMES,
+    RandomNames,
+    SqlCatalog,
+)
 
 CONNECT: Final = "connect"
 """The signature with which a new connection is held. It is like a request that has no reply."""
@@ -245,7 +251,8 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             are reported from now on.
         connections: for ``watch``, whether new connections are also reported.
         old_signatures: for ``watch``, the links on which HTTP/2, AMQP and MongoDB are not parsed.
-        views: for ``watch``, the lowercase names of the SQL views that may write.
+        catalog: for ``watch``, which SQL views and functions may write.
+        random_names: for ``watch``, further parts of signatures to mask.
         triggers: all calls that are held from now on, for ``triggers``.
         call: the number of a held call, for ``keep`` and ``act``.
         side: the side of that call.
@@ -262,7 +269,8 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     names: tuple[str, ...] = ()
     connections: bool = False
     old_signatures: tuple[str, ...] = ()
-    views: frozenset[str] = frozenset()
+    catalog: SqlCatalog = NO_CATALOG
+    random_names: RandomNames = NO_RANDOM_NAMES
     triggers: tuple[Trigger, ...] = ()
     call: int = 0
     side: str = ""

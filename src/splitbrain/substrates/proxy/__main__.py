@@ -92,7 +92,8 @@ class _Server:
             self._watch.links = frozenset(request.names)
             self._watch.connections = request.connections
             self._watch.old_signatures = request.old_signatures
-            self._watch.views = request.views
+            self._watch.catalog = request.catalog
+            self._watch.random_names = request.random_names
             self._watch.plumbing = 0
         elif request.op == "triggers":
             self._watch.set_triggers(request.triggers)

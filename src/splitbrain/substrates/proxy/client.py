@@ -26,6 +26,12 @@ from splitbrain.substrates.proxy import (
     TrapSpec,
     Trigger,
 )
+from splitbrain.substrates.proxy.knowledge import (
+    NO_CATALOG,
+    NO_RANDOM_NAMES,
+    RandomNames,
+    SqlCatalog,
+)
 from splitbrain.substrates.tools.child import PipedProcess, describe_exit
 
 _TIMEOUT_S = 10.0
@@ -85,13 +91,14 @@ class Proxies:
         *,
         connections: bool = False,
         old_signatures: Sequence[str] = (),
-        views: frozenset[str] = frozenset(),
+        catalog: SqlCatalog = NO_CATALOG,
+        random_names: RandomNames = NO_RANDOM_NAMES,
     ) -> None:
         """Report the calls of these links, and of no others. The links must have ``parses``.
 
         ``listener`` gets each call, and must answer a held one with ``keep``, ``act``, ``release``
         or ``drop``. With ``connections``, each new connection is also reported. ``Request``
-        describes ``old_signatures`` and ``views``.
+        describes the other arguments.
         """
         self._listener = listener
         await self._request(
@@ -101,7 +108,8 @@ class Proxies:
                 names=tuple(names),
                 connections=connections,
                 old_signatures=tuple(old_signatures),
-                views=views,
+                catalog=catalog,
+                random_names=random_names,
             )
         )
 

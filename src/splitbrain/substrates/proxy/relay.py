@@ -364,7 +364,7 @@ class Link:
 
         parser = ConnectionParser(
             has_old_signatures=self.spec.name in self._watch.old_signatures,
-            views=self._watch.views,
+            catalog=self._watch.catalog,
         )
         return ParsedConnection(self.spec.name, parser, self._watch, reset)
 

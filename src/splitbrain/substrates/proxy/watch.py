@@ -18,6 +18,7 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from splitbrain.substrates.proxy import UNCONFIRMED_HOLD_S, Action, HeldCall, LinkState, Trigger
+from splitbrain.substrates.proxy.knowledge import NO_CATALOG, NO_RANDOM_NAMES
 
 
 class HoldingGate(Protocol):
@@ -45,7 +46,8 @@ class CallWatch:
         links: the names of the links whose calls are reported.
         connections: whether their new connections are also reported, at the client's first bytes.
         old_signatures: the links whose new connections are parsed as in version 0.1.0.
-        views: the SQL views that may write, for the parsers of new connections.
+        catalog: is passed to the parsers of new connections.
+        random_names: masks the signatures of all calls.
         plumbing: how many exchanges on these links were not calls, such as logins.
     """
 
@@ -55,7 +57,8 @@ class CallWatch:
         self.links: frozenset[str] = frozenset()
         self.connections = False
         self.old_signatures: tuple[str, ...] = ()
-        self.views: frozenset[str] = frozenset()
+        self.catalog = NO_CATALOG
+        self.random_names = NO_RANDOM_NAMES
         self.plumbing = 0
         self.numbers = itertools.count(1)
         self._report = report
@@ -74,6 +77,8 @@ class CallWatch:
 
     def offer(self, call: HeldCall, gate: HoldingGate | None) -> bool:
         """Report a call, and return whether its gate must wait. An abandoned call has no gate."""
+        if self.random_names.patterns:
+            call = replace(call, signature=self.random_names.mask(call.signature))
         if gate is None:
             self._report(call)
             return False

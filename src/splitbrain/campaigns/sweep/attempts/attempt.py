@@ -34,7 +34,7 @@ from splitbrain.campaigns.sweep.observing.passivity import Passivity
 from splitbrain.campaigns.sweep.observing.snapshot import Start, objection_to_start, saves_work
 from splitbrain.campaigns.sweep.observing.traffic import AttemptTraffic, Habits, UsualStart
 from splitbrain.campaigns.sweep.observing.triggers import Triggers
-from splitbrain.campaigns.sweep.observing.views import find_writing_views
+from splitbrain.campaigns.sweep.observing.views import look_up_catalog
 from splitbrain.campaigns.sweep.settings import PATIENCE, READY_S, SweepSettings
 from splitbrain.checkers.runs.attempts import CHECK, EXITED, HUNG, MISSED, UNHEALTHY, UNPREPARED
 from splitbrain.checkers.runs.node_crash import fatal_line
@@ -365,7 +365,8 @@ class SweepAttempt:
             self._on_call,
             connections=has_programs,
             old_signatures=unparsed_links,
-            views=self._habits.views.names if self._habits.views else frozenset(),
+            catalog=self._habits.catalog,
+            random_names=self._habits.random_names,
         )
         await self._startup.run(
             may_preload=self._may_preload,
@@ -584,9 +585,9 @@ class SweepAttempt:
             await self._disarm()  # the programs keep running for the teardown of fixtures
         if self._lost is None:
             await self.observer.end_test()
-        if self._study and self._habits.views is None and failure is None:
-            self._habits.views = await asyncio.to_thread(
-                find_writing_views, self.application, self.traffic.all_calls
+        if self._study and self._habits.lookup is None and failure is None:
+            self._habits.lookup = await asyncio.to_thread(
+                look_up_catalog, self.application, self.traffic.all_calls
             )
 
     async def _record_failed_start(self, node: str) -> None:

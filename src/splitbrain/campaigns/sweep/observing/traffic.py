@@ -26,9 +26,15 @@ from splitbrain.campaigns.sweep.calls import (
 from splitbrain.campaigns.sweep.observing.exclusions import Exclusions
 from splitbrain.campaigns.sweep.observing.idle import IdleCalls
 from splitbrain.campaigns.sweep.observing.snapshot import SnapshotPolicy
-from splitbrain.campaigns.sweep.observing.views import WritingViews
+from splitbrain.campaigns.sweep.observing.views import CatalogLookup
 from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, CallPoint, Name
 from splitbrain.substrates.proxy import CONNECT, HeldCall
+from splitbrain.substrates.proxy.knowledge import (
+    NO_CATALOG,
+    NO_RANDOM_NAMES,
+    RandomNames,
+    SqlCatalog,
+)
 
 _CLEANUP_S: Final = 0.1
 """How long after answering a check a service may still make calls on its behalf."""
@@ -64,7 +70,8 @@ class Habits:
         failed_preparations: the test's calls that fail before its first action.
         storing: the unprotected programs that keep data in files.
         writes: the calls of the test that have, or may have, an effect.
-        views: the SQL views that may write, once the first attempt has looked them up.
+        lookup: the SQL servers' catalogs, once the first attempt has looked them up.
+        random_names: the signatures whose words have varied between attempts.
         actions: for each call of ``act`` or ``race`` in the test, whether it is a race.
         reads_own_write: whether the actions end with a read by the test, after a write.
         first_ended_s: when the first attempt with each schedule that has no fault or order ended.
@@ -83,11 +90,16 @@ class Habits:
     failed_preparations: set[Name] = field(default_factory=set)
     storing: frozenset[str] = frozenset()
     writes: list[Observed] = field(default_factory=list)
-    views: WritingViews | None = None
+    lookup: CatalogLookup | None = None
+    random_names: RandomNames = NO_RANDOM_NAMES
     actions: list[bool] = field(default_factory=list)
     reads_own_write: bool = False
     first_ended_s: dict[AttemptSchedule, float] = field(default_factory=dict)
     queues: set[str] = field(default_factory=set)
+
+    @property
+    def catalog(self) -> SqlCatalog:
+        return self.lookup.catalog if self.lookup else NO_CATALOG
 
 
 class AttemptTraffic:

@@ -1,4 +1,4 @@
-"""Looks up the SQL views whose queries may write, such as one that calls a stored function.
+"""Looks up which SQL views may write, and which of PostgreSQL's ``functions`` cannot.
 
 The text of a query does not show that, so the definitions come from the servers' catalogs. A view
 may write if its definition would count as a possible write when it is sent as a query.
@@ -6,12 +6,18 @@ may write if its definition would count as a possible write when it is sent as a
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
 from splitbrain.campaigns.sweep.calls import Observed
+from splitbrain.campaigns.sweep.observing.functions import (
+    FUNCTIONS_QUERY,
+    StoredFunction,
+    harmless_names,
+)
 from splitbrain.env.install_hints import install_hint
+from splitbrain.substrates.proxy.knowledge import SqlCatalog
 from splitbrain.substrates.proxy.protocols.sql import analyze
 from splitbrain.substrates.proxy.protocols.sql_effects import SqlEffect
 from splitbrain.substrates.proxy.protocols.sql_tokens import LexicalRules
@@ -25,36 +31,42 @@ _POSTGRES_VIEWS: Final = """SELECT viewname, definition FROM pg_views
 _MYSQL_VIEWS: Final = """SELECT table_name, view_definition FROM information_schema.views
     WHERE table_schema NOT IN ('information_schema', 'mysql', 'sys')"""
 
-_View = tuple[str, str]
-"""A name and a definition, which is empty if the login may not see it."""
+
+class _View(NamedTuple):
+    """Its definition is empty if the login may not see it."""
+
+    protocol: str
+    name: str
+    definition: str
 
 
-class WritingViews(NamedTuple):
-    """The lowercase names of the views, and an assumption for each server that was not examined."""
+_Definitions = tuple[list[_View], list[StoredFunction]]
 
-    names: frozenset[str]
+
+class CatalogLookup(NamedTuple):
+    """What the servers' catalogs show, and an assumption for each that was not examined."""
+
+    catalog: SqlCatalog
     doubts: Sequence[str]
 
 
-def find_writing_views(
-    application: SweptApplication, calls: Sequence[Observed]
-) -> WritingViews:
+def look_up_catalog(application: SweptApplication, calls: Sequence[Observed]) -> CatalogLookup:
     """Query the servers that have received SQL calls. This blocks.
 
     Programs, such as poolers, are left out, because their logins are unknown.
     """
-    readers = {"postgres": _postgres_views, "mysql": _mysql_views}
+    readers = {"postgres": _postgres_definitions, "mysql": _mysql_definitions}
     servers = {
         (call.target, call.protocol)
         for call in calls
         if call.protocol in readers and call.target not in application.programs
     }
-    names = set[str]()
+    views, functions = list[_View](), list[StoredFunction]()
     doubts = []
     for node, protocol in sorted(servers):
         doubt = f"no view of {node} writes when it is queried; reading the definitions"
         try:
-            views = list(readers[protocol](_login(application, node)))
+            own_views, own_functions = readers[protocol](_login(application, node))
         except ImportError:
             doubts.append(
                 f"{doubt} requires a driver. {install_hint(f'splitbrain[{protocol}]')}"
@@ -63,24 +75,32 @@ def find_writing_views(
             reason, _, _ = str(error).partition("\n")
             doubts.append(f"{doubt} failed ({reason})")
         else:
-            names |= _writing(views, LexicalRules(protocol, backslashes=protocol == "mysql"))
-    return WritingViews(frozenset(names), doubts)
+            views += own_views
+            functions += own_functions
+    # A server that was not examined may have other functions with the same names.
+    return CatalogLookup(_classify(views, [] if doubts else functions), doubts)
 
 
-def _writing(views: Sequence[_View], dialect: LexicalRules) -> set[str]:
-    """A view can query another, so this repeats until it finds no further one."""
-    names = {name.lower() for name, definition in views if not definition}
+def _classify(views: Sequence[_View], functions: Sequence[StoredFunction]) -> SqlCatalog:
+    """Views and functions can use each other, so this repeats until no further view may write."""
+    names = frozenset(view.name.lower() for view in views if not view.definition)
     while True:
+        harmless = harmless_names(functions, names) if functions else frozenset()
+        catalog = SqlCatalog(writing_views=names, harmless_functions=harmless)
         further = {
-            name.lower()
-            for name, definition in views
-            if name.lower() not in names
-            for statement in analyze(definition.encode(), dialect, views=names)
-            if statement.effect > SqlEffect.READS
+            view.name.lower()
+            for view in views
+            if view.name.lower() not in names and _may_write(view, catalog)
         }
         if not further:
-            return names
+            return catalog
         names |= further
+
+
+def _may_write(view: _View, catalog: SqlCatalog) -> bool:
+    dialect = LexicalRules(view.protocol, backslashes=view.protocol == "mysql")
+    query = analyze(view.definition.encode(), dialect, catalog=catalog)
+    return any(statement.effect > SqlEffect.READS for statement in query)
 
 
 def _login(application: SweptApplication, node: str) -> dict[str, Any]:
@@ -93,7 +113,7 @@ def _login(application: SweptApplication, node: str) -> dict[str, Any]:
     }
 
 
-def _postgres_views(login: dict[str, Any]) -> Iterator[_View]:
+def _postgres_definitions(login: dict[str, Any]) -> _Definitions:
     import psycopg
 
     def query(database: str, text: str) -> list[Any]:
@@ -103,11 +123,17 @@ def _postgres_views(login: dict[str, Any]) -> Iterator[_View]:
         ) as connection:
             return connection.execute(text).fetchall()
 
+    views, functions = set[Any](), set[Any]()
     for (database,) in query("postgres", POSTGRES_DATABASES):
-        yield from query(database, _POSTGRES_VIEWS)
+        views.update(query(database, _POSTGRES_VIEWS))
+        functions.update(query(database, FUNCTIONS_QUERY))
+    return (
+        [_View("postgres", *row) for row in views],
+        [StoredFunction.of(*row) for row in functions],
+    )
 
 
-def _mysql_views(login: dict[str, Any]) -> Iterator[_View]:
+def _mysql_definitions(login: dict[str, Any]) -> _Definitions:
     import pymysql
 
     with (
@@ -115,4 +141,4 @@ def _mysql_views(login: dict[str, Any]) -> Iterator[_View]:
         connection.cursor() as cursor,
     ):
         cursor.execute(_MYSQL_VIEWS)
-        yield from cursor.fetchall()
+        return [_View("mysql", *row) for row in cursor.fetchall()], []

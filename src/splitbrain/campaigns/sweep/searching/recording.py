@@ -60,7 +60,7 @@ class _Checkpoint:
     def restore(self) -> None:
         trials, habits = self._trials, self._trials.habits
         habits.idle = self._habits.idle
-        habits.views = self._habits.views
+        habits.lookup = self._habits.lookup
         habits.work_s = self._habits.work_s
         habits.late_polls = self._habits.late_polls
         habits.unprompted = self._habits.unprompted
@@ -91,8 +91,8 @@ class HabitRecorder:
             self._findings.remarks.append(objection_remark(objection))
         if passive := self._application.passive:
             self._findings.remarks.append(("assumed", passivity.assumption(passive)))
-        if self._habits.views is not None:
-            self._findings.remarks += [("assumed", text) for text in self._habits.views.doubts]
+        if self._habits.lookup is not None:
+            self._findings.remarks += [("assumed", text) for text in self._habits.lookup.doubts]
         return is_planned
 
     def _record_under_any_tracer(self) -> Attempts[bool]:
@@ -307,7 +307,7 @@ class HabitRecorder:
     def _needs_control(self, first: SweepAttempt) -> bool:
         return bool(
             self._habits.idle.writing
-            or (self._habits.views and self._habits.views.names)  # a poll may query one
+            or self._habits.catalog.writing_views  # a poll may query one
             or self._trailing_writes(first)
             or self._observed_writes(first)
         )

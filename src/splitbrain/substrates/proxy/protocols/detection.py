@@ -6,6 +6,7 @@ import re
 import time
 from collections.abc import Callable, Sequence
 
+from splitbrain.substrates.proxy.knowledge import NO_CATALOG, SqlCatalog
 from splitbrain.substrates.proxy.protocols import (
     amqp,
     http,
@@ -38,7 +39,7 @@ class ConnectionParser:
     Args:
         has_old_signatures: whether HTTP/2, AMQP and MongoDB are divided into exchanges, in the way that
             the repeat commands of version 0.1.0 count them.
-        views: the lowercase names of the SQL views that may write when they are queried.
+        catalog: which SQL views and functions may write.
     """
 
     def __init__(
@@ -46,11 +47,11 @@ class ConnectionParser:
         clock: Callable[[], float] = time.monotonic,
         *,
         has_old_signatures: bool = False,
-        views: frozenset[str] = frozenset(),
+        catalog: SqlCatalog = NO_CATALOG,
     ) -> None:
         self._clock = clock
         self._has_old_signatures = has_old_signatures
-        self._views = views
+        self._catalog = catalog
         self._client = ByteStream()
         self._server = ByteStream()
         self._conversation: Conversation | None = None
@@ -107,7 +108,7 @@ class ConnectionParser:
 
     def _read_requests(self) -> Reading[None]:
         if not self._conversation:
-            detected = yield from _detect(self._client, self._views)
+            detected = yield from _detect(self._client, self._catalog)
             self._adopt(detected)
         assert self._conversation is not None
         yield from self._conversation.requests(self._client)
@@ -119,7 +120,7 @@ class ConnectionParser:
             start = yield from self._server.peek(1 if self._client_started else 5)
             if self._client_started or not mysql.is_greeting(start):
                 raise Unreadable
-            self._conversation = mysql.MySQL(self._views)
+            self._conversation = mysql.MySQL(self._catalog)
         yield from self._conversation.replies(self._server)
 
 
@@ -130,7 +131,7 @@ def _begins_with_settings(server: ByteStream) -> Reading[bool]:
     return http2_frames.is_settings((yield from server.peek(http2_frames.HEAD_BYTES)))
 
 
-def _detect(client: ByteStream, views: frozenset[str]) -> Reading[Conversation]:
+def _detect(client: ByteStream, catalog: SqlCatalog) -> Reading[Conversation]:
     """Choose among the protocols in which the client sends first."""
     first = yield from client.peek(1)
     if mongodb_messages.begins_with_request(client):
@@ -138,7 +139,7 @@ def _detect(client: ByteStream, views: frozenset[str]) -> Reading[Conversation]:
     if first == b"\x16" and (yield from client.peek(2)) == b"\x16\x03":
         raise Unreadable("tls")
     if first == b"\0" and postgres.is_startup((yield from client.peek(8))):
-        return postgres.Postgres(views)
+        return postgres.Postgres(catalog)
     if first == b"*" and (yield from client.peek(2))[1:].isdigit():
         return redis.Redis()
     start = first

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from splitbrain.substrates.proxy.knowledge import NO_CATALOG, SqlCatalog
 from splitbrain.substrates.proxy.protocols import values
 from splitbrain.substrates.proxy.protocols.base import ParsedCall
 from splitbrain.substrates.proxy.protocols.mysql_errors import MySQLErrors, packet
@@ -149,8 +150,8 @@ class _Fields:
 
 
 class MySQL:
-    def __init__(self, views: frozenset[str] = frozenset()) -> None:
-        self._views = views
+    def __init__(self, catalog: SqlCatalog = NO_CATALOG) -> None:
+        self._catalog = catalog
         self._capabilities = 0
         self._dialect = LexicalRules("mysql", backslashes=True)
         self._session = TransactionTracker("mysql")
@@ -206,14 +207,16 @@ class MySQL:
         prepared = _PreparedStatement()
         if command == _PREPARE:
             prepared = _PreparedStatement(
-                analyze(fields.rest(), self._dialect, views=self._views, is_cut=is_cut)
+                analyze(fields.rest(), self._dialect, catalog=self._catalog, is_cut=is_cut)
             )
             self._statements.put(_LAST_PREPARED, prepared)
             return _Request(command, prepares=prepared)
         if command == _QUERY:
             if self._capabilities & _QUERY_ATTRIBUTES:
                 _skip_attributes(fields)
-            statements = analyze(fields.rest(), self._dialect, views=self._views, is_cut=is_cut)
+            statements = analyze(
+                fields.rest(), self._dialect, catalog=self._catalog, is_cut=is_cut
+            )
         elif command in (_EXECUTE, _BULK_EXECUTE):
             prepared = self._statements.get(fields.take(4), _PreparedStatement())
             parameters = self._parameters(fields, prepared) if command == _EXECUTE else None

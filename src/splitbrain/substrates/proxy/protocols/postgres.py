@@ -21,6 +21,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
+from splitbrain.substrates.proxy.knowledge import NO_CATALOG, SqlCatalog
 from splitbrain.substrates.proxy.protocols import values
 from splitbrain.substrates.proxy.protocols.base import ParsedCall
 from splitbrain.substrates.proxy.protocols.postgres_errors import PostgresErrors
@@ -90,8 +91,8 @@ class _Request:
 
 
 class Postgres:
-    def __init__(self, views: frozenset[str] = frozenset()) -> None:
-        self._views = views
+    def __init__(self, catalog: SqlCatalog = NO_CATALOG) -> None:
+        self._catalog = catalog
         self._dialect = LexicalRules("postgres", backslashes=False)
         self._session = TransactionTracker("postgres")
         self._statements: PreparedStatements[Sequence[SqlStatement]] = PreparedStatements()
@@ -138,7 +139,9 @@ class Postgres:
         name, _, rest = body.partition(b"\0")
         text, terminator, rest = rest.partition(b"\0")
         if kind == b"P":
-            statements = analyze(text, self._dialect, views=self._views, is_cut=not terminator)
+            statements = analyze(
+                text, self._dialect, catalog=self._catalog, is_cut=not terminator
+            )
             self._statements.put(name[:_IDENTIFIER_BYTES], statements)
         elif kind == b"B":
             parameters = _parameters(rest) if len(body) < TEXT_BYTES_MAX else None
@@ -175,7 +178,7 @@ class Postgres:
             return None
         execution = None
         if kind == b"Q":
-            execution = self._execute(analyze(text, self._dialect, views=self._views), size)
+            execution = self._execute(analyze(text, self._dialect, catalog=self._catalog), size)
         elif kind == b"F":
             execution = session.execute(_FUNCTION_CALL)
         elif self._reply_precedes_commit and not session.is_open:

@@ -7,10 +7,11 @@ that resembles housekeeping is still a call, unless ``sql_effects`` shows that i
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
+from splitbrain.substrates.proxy.knowledge import NO_CATALOG, SqlCatalog
 from splitbrain.substrates.proxy.protocols import sql_effects, values
 from splitbrain.substrates.proxy.protocols.signatures import shorten, vocabulary
 from splitbrain.substrates.proxy.protocols.sql_effects import ROW_WRITES, SqlEffect
@@ -114,13 +115,17 @@ _UNEXAMINED = SqlStatement("housekeeping", "...", may_commit=True)
 
 
 def analyze(
-    text: bytes, dialect: LexicalRules, *, is_cut: bool = False, views: Collection[str] = ()
+    text: bytes,
+    dialect: LexicalRules,
+    *,
+    is_cut: bool = False,
+    catalog: SqlCatalog = NO_CATALOG,
 ) -> tuple[SqlStatement, ...]:
     """Describe the statements in the first ``TEXT_BYTES_MAX`` bytes of a text.
 
     Args:
         is_cut: whether the text is only the beginning of what the server receives.
-        views: the lowercase names of the views that may write when they are queried.
+        catalog: changes only the effects of the statements, and never their signatures.
 
     >>> analyze(b"insert into t values (1, 'a'), (2, NULL)", LexicalRules("mysql", True))[0].signature
     'INSERT INTO t VALUES (?)'
@@ -131,7 +136,7 @@ def analyze(
         # Where a long text is cut depends on its values, so only its beginning is stable.
         tokens = parsed[-1].tokens
         del tokens[tokens.index("?") + 1 :]
-    result = [_statement(statement, dialect, views) for statement in parsed]
+    result = [_statement(statement, dialect, catalog) for statement in parsed]
     if any(UNREADABLE in statement.words for statement in parsed):  # masking may have failed
         result = [replace(statement, whole_text="") for statement in result]
     if _ENABLES_AUTOCOMMIT.fullmatch(text):
@@ -151,15 +156,12 @@ def bind(prepared: Sequence[SqlStatement], parameters: bytes | None) -> Sequence
     ]
 
 
-def _statement(parsed: Parsed, dialect: LexicalRules, views: Collection[str]) -> SqlStatement:
-    effect = sql_effects.effect(parsed.words, dialect.protocol)
-    if effect > SqlEffect.NONE and sql_effects.mentions(parsed.words, views):
-        effect = SqlEffect.ANY
+def _statement(parsed: Parsed, dialect: LexicalRules, catalog: SqlCatalog) -> SqlStatement:
     guess = _guess(parsed.tokens) if parsed.tokens else _name_comment(parsed.source[0], dialect)
     return replace(
         guess,
         is_partial_rollback=parsed.words[0] == "ROLLBACK" and "TO" in parsed.words,
-        effect=effect,
+        effect=sql_effects.effect(parsed.words, dialect.protocol, catalog),
         may_commit=sql_effects.may_commit(parsed.words, dialect.protocol),
         counts_changes=sql_effects.counts_changes(parsed.words),
         row_locks=sql_effects.row_locks(parsed.words),

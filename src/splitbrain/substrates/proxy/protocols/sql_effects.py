@@ -1,7 +1,7 @@
 """Determines the most that an SQL statement can do. What is not understood can do anything.
 
 The functions take the ``words`` of a statement, as ``sql_tokens.Parsed`` describes them. They see
-only its text, and not the views, triggers, operators or overloads that it may invoke.
+only its text and the names in an ``SqlCatalog``, and not the triggers or operators that it may invoke.
 """
 
 from __future__ import annotations
@@ -9,9 +9,10 @@ from __future__ import annotations
 import enum
 import itertools
 import re
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from splitbrain.substrates.proxy.knowledge import NO_CATALOG, SqlCatalog
 from splitbrain.substrates.proxy.protocols.signatures import vocabulary
 from splitbrain.substrates.proxy.protocols.sql_functions import HARMLESS_FUNCTIONS
 from splitbrain.substrates.proxy.protocols.sql_tokens import UNREADABLE
@@ -73,12 +74,20 @@ _CATALOG = {
 }
 
 
-def effect(words: Sequence[str], protocol: str) -> SqlEffect:
+def effect(words: Sequence[str], protocol: str, catalog: SqlCatalog = NO_CATALOG) -> SqlEffect:
     """Return the most that a statement can do, apart from committing earlier statements.
 
     >>> effect("SET @ID = PAY ( ? )".split(), "mysql").name
     'ANY'
     """
+    functions = catalog.harmless_functions if protocol == "postgres" else frozenset()
+    most = _effect(words, protocol, functions)
+    if most > SqlEffect.NONE and _mentions(words, catalog.writing_views):
+        return SqlEffect.ANY
+    return most
+
+
+def _effect(words: Sequence[str], protocol: str, functions: frozenset[str]) -> SqlEffect:
     verb = words[0]
     if UNREADABLE in words or ";" in words or words[:2] == ["PREPARE", "TRANSACTION"]:
         return SqlEffect.ANY
@@ -92,14 +101,16 @@ def effect(words: Sequence[str], protocol: str) -> SqlEffect:
     if verb in _SESSION_VERBS[protocol]:
         return SqlEffect.NONE
     if verb in _QUERIES or verb in ROW_WRITES:
-        return _query_effect(words, protocol)
+        return _query_effect(words, protocol, functions)
     if verb in ("EXPLAIN", "DESC", "DESCRIBE"):
         executes = "ANALYZE" in words or "ANALYSE" in words or '"analyze' in words
-        return SqlEffect.ANY if executes else _query_effect(words[1:], protocol)
-    return _postgres_effect(words) if protocol == "postgres" else _mysql_effect(words)
+        return SqlEffect.ANY if executes else _query_effect(words[1:], protocol, functions)
+    return (
+        _postgres_effect(words, functions) if protocol == "postgres" else _mysql_effect(words)
+    )
 
 
-def mentions(words: Sequence[str], names: Collection[str]) -> bool:
+def _mentions(words: Sequence[str], names: frozenset[str]) -> bool:
     """Return whether a statement has one of these lowercase names, in any schema."""
     return bool(names) and any(
         word.rpartition(".")[2].removeprefix('"').lower() in names for word in words
@@ -150,18 +161,18 @@ def row_locks(words: Sequence[str]) -> RowLocks | None:
     )
 
 
-def _postgres_effect(words: Sequence[str]) -> SqlEffect:
+def _postgres_effect(words: Sequence[str], functions: frozenset[str]) -> SqlEffect:
     verb = words[0]
     if verb in ("FETCH", "MOVE", "LOCK"):
         return SqlEffect.READS
     if verb == "DECLARE":
-        return _query_effect(words, "postgres")
+        return _query_effect(words, "postgres", functions)
     if verb == "COPY":
         pairs = set(itertools.pairwise(words))
         if ("FROM", "STDIN") in pairs:
-            return max(SqlEffect.TRANSACTIONAL, _query_effect(words[2:], "postgres"))
+            return max(SqlEffect.TRANSACTIONAL, _query_effect(words[2:], "postgres", functions))
         if ("TO", "STDOUT") in pairs:
-            return max(SqlEffect.READS, _query_effect(words[2:], "postgres"))
+            return max(SqlEffect.READS, _query_effect(words[2:], "postgres", functions))
     if verb in _POSTGRES_TRANSACTIONAL and "SELECT" not in words and "EXECUTE" not in words:
         return SqlEffect.TRANSACTIONAL
     return SqlEffect.ANY
@@ -215,8 +226,15 @@ def _may_enable_autocommit(assignment: list[str]) -> bool:
     return is_mentioned and assignment[-2:] not in (["=", "0"], ["=", "OFF"], ["=", "FALSE"])
 
 
-def _query_effect(words: Sequence[str], protocol: str) -> SqlEffect:
-    if not HARMLESS_FUNCTIONS[protocol].issuperset(_functions(words)):
+def _query_effect(
+    words: Sequence[str], protocol: str, functions: frozenset[str] = frozenset()
+) -> SqlEffect:
+    """``functions`` are the harmless ones of an ``SqlCatalog``."""
+    called = set(_functions(words))
+    is_harmless = are_built_in = called <= HARMLESS_FUNCTIONS[protocol]
+    if functions:
+        is_harmless = all(name.replace('"', "").lower() in functions for name in called)
+    if not is_harmless:
         return SqlEffect.ANY
     for word, following in itertools.pairwise([*words, ""]):
         uses_sequence = (word, following) == ("NEXT", "VALUE") or word.endswith(".NEXTVAL")
@@ -229,7 +247,7 @@ def _query_effect(words: Sequence[str], protocol: str) -> SqlEffect:
     for table in set(_tables(words)) - recursive:
         if not _CATALOG[protocol].fullmatch(table.replace('"', "").lower()):
             return SqlEffect.READS
-    return SqlEffect.NONE
+    return SqlEffect.NONE if are_built_in else SqlEffect.READS
 
 
 def _row_writes(words: Sequence[str]) -> Iterator[int]:
