@@ -48,7 +48,7 @@ def test_every_duration_flag_accepts_units() -> None:
         elif "float" in flag.type.name or words.search(f"{flag.opts[0]} {flag.metavar}"):
             other_flags.add(flag.opts[0])
     # The value of --pdb also names a node; see test_debugging.py.
-    assert other_flags == {"--budget-mb", "--growth", "--rate", "--pdb"}
+    assert other_flags == {"--budget-mb", "--confidence", "--growth", "--rate", "--pdb"}
 
 
 @pytest.mark.parametrize(

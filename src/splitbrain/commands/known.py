@@ -24,7 +24,7 @@ from splitbrain.errors import RequestError
     "--reason",
     metavar="TEXT",
     default="",
-    help="Comment to store, such as a link to the bug report.",
+    help="Comment to store, such as a link to the bug report. Default: none.",
 )
 @click.option(
     "--known",
