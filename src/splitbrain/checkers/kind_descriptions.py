@@ -620,6 +620,10 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
             "An assertion of the test, or the command of `--check`, failed in an attempt of a "
             "sweep.",
         ),
+        "program-down": _Entry(
+            "program down",
+            "After a fault of a sweep, a program kept exiting, or never became ready again.",
+        ),
     },
 }
 

@@ -96,7 +96,7 @@ _ORDER: Final[tuple[tuple[str, ...], ...]] = (
     # No client was promised that this write would last, but a client has read it.
     (VANISHED_WRITE,),
     # Plugins and sweeps check their own guarantees, whose relation to the other kinds is unknown.
-    (_PLUGIN_KINDS, "failed-check"),
+    (_PLUGIN_KINDS, "failed-check", "program-down"),
     # Transactions cannot be ordered, although each may look correct alone.  The cause is missing
     # isolation, or any of the above.
     (

@@ -13,6 +13,7 @@ import pytest
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
 from splitbrain.campaigns.sweep.attempts.handle import Sweep
 from splitbrain.campaigns.sweep.execution import Driven
+from splitbrain.campaigns.sweep.searching.time_limit import SweepOverdue
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.errors import CannotError, RequestError, SplitbrainError, Unsupported
 from splitbrain.pytest_plugin.attempts import ItemRun, SharedTimeLimit, decisive
@@ -20,6 +21,7 @@ from splitbrain.runner.catalog import builtin
 from splitbrain.systems.stack.definition import Stack
 
 ENDS_SESSION: Final = (KeyboardInterrupt, pytest.exit.Exception)
+_ENDS_SWEEP: Final = (SplitbrainError, SweepOverdue, *ENDS_SESSION)
 
 
 class EndedByPytest(Exception):
@@ -87,7 +89,7 @@ class ItemAttempts:
         self.limit = SharedTimeLimit(item)
         self.runs: list[ItemRun] = []
         self._user_properties = list(item.user_properties)
-        self._has_begun = False
+        self._sweep: Sweep | None = None
         self._has_ended = False
         self._problem: BaseException | None = None
 
@@ -117,12 +119,12 @@ class ItemAttempts:
         except Exception as error:
             self._problem = error
             raise
-        self._has_begun = True
+        self._sweep = sweep
         sweep._around_check = self.runs[-1].raising_soft_failures
         return sweep
 
     def _attempt(self) -> None:
-        self._has_begun = False
+        self._sweep = None
         self._has_ended = False
         self.item.user_properties[:] = self._user_properties
         run = ItemRun(self.item, self._end_attempt)
@@ -138,17 +140,21 @@ class ItemAttempts:
             self._driven.amend(error)
 
     def _end_attempt(self, run: ItemRun) -> None:
-        """End the attempt if the test's body has run, and has either passed or failed."""
+        """End the attempt if the test's body has run, and has either passed or failed.
+
+        A fixture that has failed while a program is down also ends it.
+        """
         failures = run.failures
         last = run.reported[-1].report
         for error in failures:
-            if not self._problem and isinstance(error, (SplitbrainError, *ENDS_SESSION)):
+            if not self._problem and isinstance(error, _ENDS_SWEEP):
                 self._problem = error
-        if self._problem or self.limit.expired or not self._has_begun:
+        if self._problem or self.limit.expired or self._sweep is None:
             return
-        if last.when == "call" and (failures or last.passed):
+        is_unprepared = bool(failures) and self._sweep._has_unready_program
+        if is_unprepared or (last.when == "call" and (failures or last.passed)):
             try:
                 self._driven.end(decisive(failures))
-            except Exception as problem:  # noqa: BLE001 - not a failure of the teardown
+            except (Exception, SweepOverdue) as problem:  # noqa: BLE001 - not a failure of the teardown
                 self._problem = problem
             self._has_ended = True

@@ -21,6 +21,7 @@ from splitbrain.campaigns.sweep.calls import AttemptSchedule
 from splitbrain.campaigns.sweep.execution import DRY_RUN, Sweeper
 from splitbrain.campaigns.sweep.parallel.machine import Neighbors
 from splitbrain.campaigns.sweep.replay import PYTEST_ATTEMPT, split_configuration
+from splitbrain.campaigns.sweep.searching.time_limit import SweepOverdue
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.commands.sweep_display import SweepDisplay
 from splitbrain.env.platforms import require_platform
@@ -41,6 +42,10 @@ from splitbrain.pytest_plugin.items import (
 )
 from splitbrain.results.sweep_summary import warnings_of
 from splitbrain.results.sweeps import SweepRecord, sweep_text
+
+
+class Overdue(SweepOverdue, pytest.fail.Exception):  # type: ignore[misc,name-defined]
+    """After any other ``BaseException`` in a teardown, pytest would skip the remaining fixtures."""
 
 
 @dataclass(frozen=True)
@@ -153,7 +158,9 @@ class SweptTest:
     def _verdict(self, sweeper: Sweeper) -> _Ending:
         record = sweeper.record
         runs = dict(zip(sweeper.own_attempts, self._runs, strict=False))
-        shown = runs[max(runs)]  # not a control
+        shown = runs[max(runs)] if runs else None  # not a control
+        if sweeper.is_overdue and record.verdict == "unknown" and self._runs:
+            shown = self._runs[-1]
         if record.failure in runs:
             shown = runs[record.failure]
         runs = {number: run for number, run in runs.items() if number not in sweeper.disowned}
@@ -165,8 +172,13 @@ class SweptTest:
             action = self._item.config.getoption("--splitbrain-unknown")
             if record.reason == DRY_RUN:
                 action = "skip"
-        cause = decisive(shown.failures) if record.failure else None
-        return _Ending(action, self._text(), shown, cause)
+        cause = decisive(shown.failures) if shown and record.failure else None
+        if cause is None and record.failure and record.verdict == "invalid":
+            cause = AssertionError(
+                record.sentence
+            )  # the test has not noticed that a program is down
+        text = self._text() or "\n".join([record.sentence, *record.details])
+        return _Ending(action, text, shown, cause)
 
     def _early_ending(self) -> _Ending | ItemRun:
         """Report an attempt in which the body did not run, skipped itself or had no ``sweep``."""
@@ -210,6 +222,7 @@ class SweptTest:
             display=self._display,
             is_dry_run=item.config.getoption("--splitbrain-dry-run"),
             neighbors=_neighbors(item.config),
+            overdue_type=Overdue,
         )
         return self._sweeper
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from splitbrain.checkers.restating import statement_of
-from splitbrain.checkers.runs.attempts import ACT, DURING_STARTUP, UNHEALTHY
+from splitbrain.checkers.runs.attempts import ACT, DURING_STARTUP, FAILED_CHECK, UNHEALTHY
 from splitbrain.checkers.verdict import INVALID, VALID, Result
 from splitbrain.history.history import History
 from splitbrain.results.text import and_list, plural, shorten, visible, with_verdict
@@ -114,14 +114,32 @@ def attempt_text(
         elif op.f in ("start-power", "start-disk-error"):
             lines += [proof["observed"] for proof in op.value.get("proof", ())]
         elif op.f == UNHEALTHY:
-            if result.verdict == INVALID:
-                lines.append(f"{op.value['node']} did not become ready again")
+            node = op.value["node"]
+            if op.value.get("down"):
+                lines.append(
+                    failed_start_text(node, op.value["exit_code"], op.value["waited_s"])
+                )
+            elif result.verdict == INVALID:
+                lines.append(f"{node} did not become ready again")
             if op.error:
-                lines.append(f"{op.value['node']} logged: {op.error}")
+                lines.append(f"{node} logged: {op.error}")
     for anomaly in result.anomalies:
-        failure = history[anomaly.ops[0]]
-        lines += (failure.error or "").splitlines()[:_LINES_MAX]
+        if anomaly.kind == FAILED_CHECK:
+            failure = history[anomaly.ops[0]]
+            lines += (failure.error or "").splitlines()[:_LINES_MAX]
     return headline, _evidence(lines)
+
+
+def failed_start_text(node: str, exit_code: int | None, waited_s: float) -> str:
+    """Describe a program that is down. One without an exit code is still alive.
+
+    >>> failed_start_text("web-1", -11, 20.2)
+    'web-1 kept exiting for 20 s, last with signal 11'
+    """
+    if exit_code is None:
+        return f"{node} was running, but did not become ready in {waited_s:.0f} s"
+    status = f"exit code {exit_code}" if exit_code >= 0 else f"signal {-exit_code}"
+    return f"{node} kept exiting for {waited_s:.0f} s, last with {status}"
 
 
 def faults_text(faults: Sequence[str]) -> str:

@@ -31,7 +31,7 @@ AttemptResult = Literal["passed", "failed", "missed", "error"]
 Depth = Literal["writes", "calls", "full"]
 DEPTHS: Final[tuple[Depth, ...]] = ("writes", "calls", "full")
 """Each depth includes the attempts of the previous one."""
-Harm = Literal["lost", "duplicate", "partial", "wrong", "leftover"]
+Harm = Literal["down", "lost", "duplicate", "partial", "wrong", "leftover"]
 HARMS: Final[tuple[Harm, ...]] = get_args(Harm)
 """The kinds of leads, the most harmful one first."""
 ControlResult = Literal["noticed", "missed", "no trace", "inconclusive"]
@@ -135,8 +135,9 @@ class Lead(msgspec.Struct, frozen=True, kw_only=True):
     """A state that the test has accepted, although no attempt without faults leaves it.
 
     Attributes:
-        harm: the kind of its worst difference.
-        subject: the table or column with that difference, as a pattern for ``dismiss``.
+        harm: the kind of its worst difference, or ``down`` for a program that cannot start.
+        subject: the table or column with that difference, as a pattern for ``dismiss``. For
+            ``down``, it is the service.
         text: describes that difference.
         cause: the faults or the race of its simplest attempt.
         others: the further differences of that attempt.

@@ -262,7 +262,7 @@ def test_without_startup(sweep):
     read_counter(sweep)
 
 
-@pytest.mark.sweep(seeded("marks-first strict"), faults=["kill"])
+@pytest.mark.sweep(seeded("marks-first strict"), faults=["kill"], ready_s=15)
 def test_crash_loop(sweep):
     read_counter(sweep)
 

@@ -41,6 +41,7 @@ def verdict(directory, design, *options, has_reader=False, **settings):
             f", 'reader': sb.Service(command='{command} {{web.data}} {design}', after=['web'])"
         )
     settings = {"depth": "writes", "recovery_s": 0.3, "quiet_s": 0.2, "stall_s": 0.5} | settings
+    settings.setdefault("ready_s", 15)
     text = TEST.format(services=f"{{{services}}}", settings=settings)
     (directory / "test_note.py").write_text(text)
     return run_tests(directory, ["note"], *options, file="test_note.py")["note"]

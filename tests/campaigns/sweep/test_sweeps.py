@@ -185,7 +185,7 @@ def test_faults_reach_a_startup_but_not_the_setup_that_follows_it(project):
 def test_a_startup_that_was_not_checked_is_reported(project):
     expected = {
         "without_startup": "VALID: .*skipped +3 calls .*during startup",
-        "crash_loop": "failure UNKNOWN: after a kill during startup, web-1 did not become ready",
+        "crash_loop": "failure INVALID: web-1 cannot start after a kill during startup",
         "failed_preparation": "failure UNKNOWN: .*RENAME count.* failed before the test's first",
     }
     require(project, expected)

@@ -14,6 +14,7 @@ print(sweeper.record.sentence)
 
 from __future__ import annotations
 
+import os
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -21,7 +22,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, Protocol, Self
 
-from splitbrain.campaigns.sweep.applications.application import SweptApplication
+from splitbrain.campaigns.sweep.applications.application import SweptApplication, starting_text
 from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt
 from splitbrain.campaigns.sweep.attempts.handle import Sweep
 from splitbrain.campaigns.sweep.calls import NO_FAULTS, AttemptSchedule
@@ -36,14 +37,21 @@ from splitbrain.campaigns.sweep.parallel.sharing import (
     footprint_of,
     output_files,
 )
+from splitbrain.campaigns.sweep.planning.failed_starts import faults_cause
 from splitbrain.campaigns.sweep.planning.verdict import conclude, labeled
 from splitbrain.campaigns.sweep.searching.batch import AttemptBatch
 from splitbrain.campaigns.sweep.searching.executor import Executor
 from splitbrain.campaigns.sweep.searching.records import SweepRecords
 from splitbrain.campaigns.sweep.searching.reporting import report_states
 from splitbrain.campaigns.sweep.searching.search import Steps, SweepSearch
+from splitbrain.campaigns.sweep.searching.time_limit import (
+    SweepOverdue,
+    TimeLimit,
+    grace_s,
+    position_of,
+)
 from splitbrain.campaigns.sweep.searching.trials import SweepTrials, Tried
-from splitbrain.campaigns.sweep.settings import SweepSettings
+from splitbrain.campaigns.sweep.settings import LEADS, SweepSettings
 from splitbrain.env.removal import remove_directory
 from splitbrain.env.signals import Signals
 from splitbrain.results.baselines import missing_writes_text
@@ -51,8 +59,9 @@ from splitbrain.results.provenance import current_build
 from splitbrain.results.runs import at_work, fresh_directory
 from splitbrain.results.sweep_page import write_sweep_page
 from splitbrain.results.sweep_summary import append_to_step_summary
-from splitbrain.results.sweeps import SweepRecord
+from splitbrain.results.sweeps import SweepRecord, sweep_text
 from splitbrain.results.text import plural
+from splitbrain.runner.checking.evaluation import EXIT_CODES
 
 DRY_RUN: Final = "dry-run"
 """The reason for the unknown verdict of a sweep that was to stop after its recordings."""
@@ -88,6 +97,8 @@ class Display(Protocol):
 class Sweeper:
     """One sweep. Nothing is started before the first ``begin``.
 
+    At its time limit, ``SweepOverdue`` is raised wherever the test is, and ends the ``with`` block.
+
     Args:
         only: a single attempt to make after the first recording.
         repeat: returns the command that makes only one attempt, given the texts of its schedule.
@@ -95,6 +106,7 @@ class Sweeper:
         is_dry_run: whether to stop after the recordings.
         kills_client: whether the test's actions are processes, which faults may kill and pause.
         has_check: whether the test has a check at all.
+        overdue_type: the class of the exception that interrupts the test at the time limit.
 
     Attributes:
         own_attempts: the numbers of the attempts that this process has begun, in order. A control,
@@ -116,6 +128,7 @@ class Sweeper:
         neighbors: Neighbors = Neighbors(),  # noqa: B008 - immutable
         kills_client: bool = False,
         has_check: bool = True,
+        overdue_type: type[SweepOverdue] = SweepOverdue,
     ) -> None:
         self._application = application
         self._store = store
@@ -152,6 +165,14 @@ class Sweeper:
         self._is_over = threading.Event()
         self._resources = ExitStack()
         self._turn = ExitStack()
+        self._limit = TimeLimit(
+            settings.minutes,
+            error_type=overdue_type,
+            describe=self._describe_overrun,
+            processes=self._executor.test_processes,
+            abandon=self._abandon,
+        )
+        self._positions: list[str] = []
         self.own_attempts: list[int] = []
 
     @property
@@ -170,6 +191,11 @@ class Sweeper:
         return self._next is not None and self._next.schedule.control is not None
 
     @property
+    def is_overdue(self) -> bool:
+        """Whether the time limit has interrupted the sweep."""
+        return self._limit.overdue is not None
+
+    @property
     def disowned(self) -> range:
         """The numbers of the attempts before the tracers were given up, whose failures do not count."""
         return range(1, self._traced_attempts + 1)
@@ -185,10 +211,68 @@ class Sweeper:
         progress.start()
         self._resources.callback(progress.join)
         self._resources.callback(self._is_over.set)
+        self._limit.start()
         return self
 
-    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
         self._signals.ignore()
+        self._limit.cancel()
+        self._finish(error)
+        return isinstance(error, SweepOverdue)
+
+    def _describe_overrun(self, thread: threading.Thread) -> str:
+        """This runs in another thread, while the test is still blocked."""
+        work = self._executor.work
+        self._positions = (
+            work.positions() if work else list(filter(None, [position_of(thread)]))
+        )
+        wait = self._executor.describe_wait()
+        if not wait and self._jobs.running > (self._job is not None):
+            wait = "a parallel attempt was still running"
+        elif not wait and self.directory is not None and not self._records.attempts:
+            wait = starting_text(self._application)
+        text = f"the time ran out when {wait or 'an attempt was being prepared'}"
+        if struck := self._executor.struck:
+            text += f", {faults_cause(struck)}"
+        return text
+
+    def _abandon(self) -> None:
+        """End the process from another thread, because the test's thread does not return."""
+        text = "the test could not be interrupted, so splitbrain has ended its process"
+        self._trials.findings.remarks.append(("warning", text))
+        try:
+            self._finish(
+                self._limit.overdue
+            )  # fails at last, when it restores the signal handlers
+        finally:
+            lines = [self.record.sentence]
+            if self.directory is not None:
+                lines = [sweep_text(self.record, self.directory)]
+            self._display.print(lines)
+            os._exit(EXIT_CODES["invalid" if self.record.verdict == "invalid" else "unknown"])
+
+    def _report_overrun(self, overdue: SweepOverdue) -> None:
+        """Nothing shows whether the test or the application was at fault, so neither is blamed."""
+        findings, settings = self._trials.findings, self._trials.settings
+        control = self._next.schedule.control if self._next else None
+        if control and control.kind != "double" and not settings.fail_on:
+            findings.remarks.append(("skipped", f"some control attempts, because {overdue}"))
+            return
+        findings.obstacle = "budget", str(overdue)
+        findings.advice += [("stopped", f"at {position}") for position in self._positions[:3]]
+        if failure := self._trials.unconfirmed:
+            record = failure.record
+            text = (
+                f"attempt {record.number} failed, but was not confirmed in time: {record.text}"
+            )
+            findings.advice.append(("warning", text))
+        text = (
+            f"minutes={settings.minutes:g}, and a grace period of {grace_s(settings.minutes):g} s; "
+            "if nothing was blocked, raise minutes"
+        )
+        findings.advice.append(("limit", text))
+
+    def _finish(self, error: BaseException | None) -> None:
         findings = self._trials.findings
         with self._resources, self._turn:
             self._jobs.dismiss()
@@ -204,6 +288,8 @@ class Sweeper:
                 self._search.end_early()
             if isinstance(error, KeyboardInterrupt):
                 findings.obstacle = "interrupted", "the sweep was interrupted"
+            elif isinstance(error, SweepOverdue):
+                self._report_overrun(error)
             elif error is not None:
                 struck = self._executor.struck
                 when = f" after the fault {struck[-1]}" if struck else ""
@@ -212,6 +298,7 @@ class Sweeper:
 
     def advance(self) -> bool:
         """Choose the next attempt for this process, and return False if there is none."""
+        self._limit.check()
         tried = self._complete_attempt()
         while not self._trials.has_escape:
             if self._is_batch:
@@ -269,6 +356,7 @@ class Sweeper:
             CannotError: a service failed to start.
         """
         assert self._next is not None
+        self._limit.check()
         if self.directory is None:
             self._open()
         if self._trials.disowns_attempts:
@@ -294,6 +382,7 @@ class Sweeper:
     def end(self, error: BaseException | None) -> None:
         """End the attempt, given the exception that the test has raised."""
         assert self._next is not None
+        self._limit.check()
         self._executor.end(error)
         if self._next.purpose == "recording":
             self._meter.note_memory()
@@ -303,6 +392,7 @@ class Sweeper:
 
     def amend(self, error: BaseException) -> None:
         """Add an exception from the test's teardown to the attempt that has just ended."""
+        self._limit.check()
         self._tried = None  # until its directory has been written again
         self._executor.amend(error)
         self._tried = self._executor.store(self._unnumbered)
@@ -312,6 +402,7 @@ class Sweeper:
 
         A control is also excused, because its damage may be the cause.
         """
+        self._limit.check()
         if self.is_control:
             self._tried = None
             self.own_attempts.append(0)
@@ -414,6 +505,10 @@ class Sweeper:
             )
         if self.directory is not None and not self._is_dry_run:
             report_states(trials, self.directory, self._repeat)
+        if starts := findings.failed_starts:
+            findings.leads[:0] = [start.record(self._repeat) for start in starts]
+            if LEADS in trials.settings.fail_on:
+                findings.confirmed_lead = starts[0].schedule
         verdict, reason, sentence, lines = conclude(findings, trials.plan, trials.settings)
         if reason == DRY_RUN:
             lines = [*self.record.estimate, *(labeled(*line) for line in findings.tracer_lines)]

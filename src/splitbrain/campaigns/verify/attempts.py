@@ -7,7 +7,7 @@ from pathlib import Path
 
 from splitbrain.campaigns.sweep.replay import repetition_of, run_quietly
 from splitbrain.campaigns.verify.trials import Trial
-from splitbrain.checkers.runs.attempts import FAILED_CHECK, name_of
+from splitbrain.checkers.runs.attempts import FAILED_CHECK, PROGRAM_DOWN, name_of
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
 from splitbrain.errors import CannotError, RequestError
 from splitbrain.results.findings.confidence import Counts
@@ -21,7 +21,7 @@ from splitbrain.results.stored_sweeps import (
     steps_of,
     sweep_of,
 )
-from splitbrain.results.sweeps import AttemptRecord, attempt_directory
+from splitbrain.results.sweeps import AttemptRecord, SweepRecord, attempt_directory
 
 
 class AttemptBuild:
@@ -29,7 +29,7 @@ class AttemptBuild:
 
     Attributes:
         directory: the failed attempt.
-        identity: the name of the check that failed in it.
+        identity: the name of the check that failed in it, or of the program that stayed down.
         rate: how often the sweep's confirmations failed.
 
     Raises:
@@ -43,6 +43,8 @@ class AttemptBuild:
         assert sweep is not None
         record = read_sweep(sweep)
         number = str(record.failure) if sweep == path else path.resolve().name
+        if sweep == path and record.failure is None:
+            number = record.leads[0].run.removeprefix("runs/")
         attempt = next((each for each in record.attempts if str(each.number) == number), None)
         if attempt is None or attempt.result != "failed":
             raise RequestError(
@@ -52,6 +54,7 @@ class AttemptBuild:
         self._steps = steps_of(attempt)
         self.directory = attempt_directory(sweep, attempt.number)
         self.identity = Identity.of(_damage_of(self.directory))
+        self._is_down = self.identity.symptoms[0].startswith(PROGRAM_DOWN)
         results = [
             each.result
             for each in self._with_same_steps(record.attempts)
@@ -67,13 +70,14 @@ class AttemptBuild:
         record = read_sweep(sweep)
         if record.reason == "error":
             raise CannotError(f"{record.sentence} (see {sweep})")
+        has_passed = record.verdict == VALID or (self._is_down and _has_started(record))
         # A failure counts even if it was not confirmed, unless the sweep has found it to be its own.
         damages = tuple(
             _damage_of(attempt_directory(sweep, attempt.number))
             for attempt in self._with_same_steps(record.attempts)
-            if attempt.result == "failed" and record.verdict != VALID
+            if attempt.result == "failed" and not has_passed
         )
-        verdict = VALID if record.verdict == VALID else INVALID if damages else UNKNOWN
+        verdict = VALID if has_passed else INVALID if damages else UNKNOWN
         return Trial(
             directory=sweep,
             result=Result(verdict=verdict, summary=record.sentence),
@@ -86,8 +90,17 @@ class AttemptBuild:
         return trial.directory / "report.html"
 
 
+def _has_started(record: SweepRecord) -> bool:
+    """Whether a sweep that is not valid only has no check, or has leads of other kinds."""
+    is_complete = record.reason in (None, "no-check") and record.failure is None
+    return is_complete and all(lead.harm != "down" for lead in record.leads)
+
+
 def _damage_of(directory: Path) -> Damage:
     run = read_run(directory)
     anomalies = attempt_result(run).anomalies
+    if anomalies and anomalies[0].kind == PROGRAM_DOWN:
+        node = run.history[anomalies[0].ops[0]].value["node"]
+        return Damage((f"{PROGRAM_DOWN}: {node.rpartition('-')[0]}",))
     name = name_of(run.history[anomalies[0].ops[0]]) if anomalies else "the test"
     return Damage((f"{FAILED_CHECK}: {name}",))

@@ -4,10 +4,11 @@ Each ``act`` and each ``check`` is an operation. A check ends with ``fail`` if i
 and with ``info`` if it raised any other exception. The nemesis records the faults, the schedule that
 was planned, and the programs that exited.
 
-An attempt is invalid if an assertion failed, or if a check raised exceptions until its deadline while a
-program could not start from its files. The test's preparation must have succeeded. Otherwise, an error
-in the test or a fault without an effect makes the verdict unknown, because the attempt has not shown
-that the application tolerates the fault.
+An attempt is invalid if a fault has left a program down, or if an assertion failed although the test's
+preparation had succeeded. Otherwise, an error in the test or a fault without an effect makes the
+verdict unknown, because the attempt has not shown that the application tolerates the fault.
+
+Older histories mark a program as ``damaged`` instead. That counts only if a check has also raised.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ EXITED, UNHEALTHY, MISSED = "program-exit", "program-unhealthy", "missed"
 HUNG, UNPREPARED = "hung-call", "failed-preparation"
 DURING_STARTUP: Final = " during startup"
 """Ends the trigger point of a fault that precedes the test."""
-FAILED_CHECK: Final = "failed-check"
+FAILED_CHECK, PROGRAM_DOWN = "failed-check", "program-down"
 NO_EFFECT, TEST_ERROR = "no-effect", "test-error"
 
 
@@ -39,6 +40,12 @@ class AttemptChecker:
     """Checks one attempt of a sweep."""
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
+        for op in history:
+            if op.f == UNHEALTHY and op.value.get("down"):
+                summary = f"{op.value['node']} cannot start"
+                explanation = f"{summary}: {op.error}" if op.error else summary
+                anomaly = Anomaly(kind=PROGRAM_DOWN, explanation=explanation, ops=(op.index,))
+                return Result.of(INVALID, summarize(summary), anomalies=(anomaly,))
         if unprepared := next((op for op in history if op.f == UNPREPARED), None):
             call = unprepared.value["call"]
             return _unknown(

@@ -331,4 +331,16 @@ def fatal_line(log: Sequence[str]) -> str:
     return ""
 
 
+def last_relevant_line(log: Sequence[str]) -> str:
+    """Return the last error in a log since its program started, or else the last line.
+
+    >>> last_relevant_line(["error: retrying", "error: no such table", "Bye"])
+    'error: no such table'
+    >>> last_relevant_line(["error: old", "2.0 -- start 2 of kv", "waiting for the lock", ""])
+    'waiting for the lock'
+    """
+    lines = [line.strip() for line in reversed(lines_since_start(log)) if line.strip()]
+    return fatal_line(lines) or next(iter(lines), "")[:_LINE_MAX]
+
+
 CHECKERS = {"node-crash": NodeCrashChecker}

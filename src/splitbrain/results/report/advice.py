@@ -273,6 +273,13 @@ _ADVICE: Final[Mapping[str, Advice]] = {
         "Two requests read the same data before either of them changed it.",
         "The application needs more time to recover than the sweep allows.",
     ),
+    "program-down": _advice(
+        "A fault has left a program unable to start. Start with its log.",
+        "The program cannot read a file or a row that it had only partly written.",
+        "A lock or a PID file of the killed process still exists.",
+        "A migration was interrupted, and cannot resume.",
+        "The program needs more time to start than the sweep allows.",
+    ),
     "duplicate-id": _advice(
         "Two clients were given the same ID.",
         "A range of IDs was used before it was stored durably.",

@@ -607,6 +607,10 @@ class RealNode(ReportsPanics, ReportsAssertions, ExpectsExits, Generic[H]):
                 break
         return clocks
 
+    async def exit_code(self) -> int:
+        """Return the status of a process that has exited. A negative one is a signal."""
+        return (self._instance.returncode or 0) if self._instance is not None else 0
+
     async def log_tail(self, lines: int = 20) -> Sequence[str]:
         """Return the last lines of the node's log, across all incarnations."""
         return self._tail(lines, 0)

@@ -7,8 +7,10 @@ import graphlib
 import posixpath
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from functools import partial
+from pathlib import Path
 from typing import Any, Final, cast
 
+from splitbrain.checkers.runs.node_crash import last_relevant_line
 from splitbrain.contracts.deployment import raise_crash
 from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.services import Composite, RunningComposite, ServiceView
@@ -28,11 +30,18 @@ from splitbrain.systems.stack.supervisor import is_stable
 _GRACE_S: Final = 0.5
 """How long a command without a port must keep running to be considered ready."""
 _OUTPUT_LINES: Final = 20
+_WITH_OUTPUT_FILE: Final = 'exec "$@" >"$0" 2>&1'
 
 Launch = Callable[[], Awaitable[None]]
 """Starts the program of a node."""
 Starter = Callable[[Mapping[str, Launch]], Awaitable[bool]]
 """Launches and supervises the nodes of a service, and returns whether they became ready."""
+
+
+def log_reference(path: Path, lines: Sequence[str]) -> str:
+    """Name the log of a failed setup, given its last lines."""
+    line = last_relevant_line(lines)
+    return f'It logged "{line}" in {path}' if line else f"It logged nothing in {path}"
 
 
 class _ServiceTestbed:
@@ -63,7 +72,12 @@ class _Worker(DeployedCluster):
 
 
 class RunningStack(RunningComposite):
-    """Services wait for each other, so ``ready`` starts them."""
+    """Services wait for each other, so ``ready`` starts them.
+
+    Args:
+        logs: the directory of the nodes' logs, if the nodes share this machine's files. The output
+            of each service's latest setup is then kept there.
+    """
 
     def __init__(
         self,
@@ -74,7 +88,9 @@ class RunningStack(RunningComposite):
         *,
         random: Random,
         pacer: Pacer,
+        logs: Path | None = None,
     ) -> None:
+        self._logs = logs
         self._stack = stack
         self._system = system
         self._spec = spec
@@ -92,7 +108,8 @@ class RunningStack(RunningComposite):
         self._order = tuple(graphlib.TopologicalSorter(after).static_order())
 
     def describe_wait(self) -> str:
-        return "; ".join(f"service {name!r} {step}" for name, step in self._steps.items())
+        steps = self._steps.copy()  # a sweep's time limit calls this from another thread
+        return "; ".join(f"service {name!r} {step}" for name, step in steps.items())
 
     def service(self, name: str) -> tuple[RunningSystem, Testbed]:
         return self._running[name], self._testbed_of(name)
@@ -190,14 +207,23 @@ class RunningStack(RunningComposite):
         node = self._services[name].nodes[0]
         if not self._stack.services[name].command:
             await self._write_files(name, node)
+        argv = self._commands.setup(name, node)
+        log = self._logs / f"{node}.setup.log" if self._logs else None
+        if log:
+            self._steps[name] += f", whose log is {log}"
+            argv = ("sh", "-c", _WITH_OUTPUT_FILE, str(log), *argv)
         result = await self._testbed.node(node).exec(
-            self._commands.setup(name, node),
-            timeout_s=RunOptions.of(self._services[name].spec).ready_seconds,
+            argv, timeout_s=RunOptions.of(self._services[name].spec).ready_seconds
         )
         if result.code:
-            lines = (result.out + result.err).decode(errors="replace").splitlines()
+            output = await asyncio.to_thread(log.read_bytes) if log else b""
+            output += result.out + result.err
+            lines = output.decode(errors="replace").splitlines()[-_OUTPUT_LINES:]
             reason = f"the setup of service {name!r} exited with status {result.code}"
-            raise NodeFailed(node, reason, tuple(lines[-_OUTPUT_LINES:]))
+            if log:
+                reason += f". {log_reference(log, lines)}"
+                reason += f". The service's own log is {log.with_name(f'{node}.log')}"
+            raise NodeFailed(node, reason, tuple(lines))
 
     async def _write_files(self, name: str, node: str) -> None:
         """Write the files for a system's setup. Those of a command are part of its program."""

@@ -21,7 +21,7 @@ _SAMPLE_S: Final = 0.004
 
 
 class SweptProcess(Protocol):
-    """The part of ``contracts.testbed.Node`` that a sweep uses."""
+    """The part of ``contracts.testbed.Node`` that a sweep uses, and the status of its last exit."""
 
     def state(self) -> NodeState: ...
     async def restart(self) -> None: ...
@@ -29,6 +29,7 @@ class SweptProcess(Protocol):
     async def pause(self) -> None: ...
     async def resume(self) -> None: ...
     async def observe(self) -> Observation: ...
+    async def exit_code(self) -> int: ...
     async def log_tail(self, lines: int = 20) -> Sequence[str]: ...
 
 
@@ -154,6 +155,9 @@ class SweptApplication(Protocol):
     def node(self, name: str) -> SweptProcess:
         """Return a node, to kill, pause, restart or observe it."""
 
+    def describe_wait(self) -> str:
+        """Describe what ``open`` or ``start`` waits for, or return "". Any thread may call this."""
+
     def ready_s(self, node: str) -> float:
         """Return how long a program may take to become ready."""
 
@@ -183,6 +187,11 @@ class SweptApplication(Protocol):
 
     def environment(self) -> Mapping[str, str]:
         """Return the variables with which a command of the test finds the services."""
+
+
+def starting_text(application: SweptApplication) -> str:
+    wait = application.describe_wait()
+    return f"the application was starting ({wait})" if wait else "the application was starting"
 
 
 async def are_busy(pids: Iterable[int]) -> bool:

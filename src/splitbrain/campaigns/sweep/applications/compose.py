@@ -40,7 +40,7 @@ from splitbrain.substrates.docker.image import connect
 from splitbrain.substrates.proxy import LinkSpec
 from splitbrain.substrates.proxy.client import Proxies
 from splitbrain.substrates.real.testbed import HOST, gather_all
-from splitbrain.systems.stack.running import Starter
+from splitbrain.systems.stack.running import Starter, log_reference
 
 if TYPE_CHECKING:
     from splitbrain.substrates.docker.compose.container import Container
@@ -113,6 +113,7 @@ class ComposeApplication:
         self.protected = frozenset(map(_public, protect))
         self.passive = frozenset(map(_public, passive))
         self.setups = self.volatile = frozenset[str]()
+        self._running_jobs: set[str] = set()
         self.has_snapshot = False
         self._snapshot_images: dict[str, str] = {}
         self.programs = tuple(self._nodes)
@@ -150,7 +151,8 @@ class ComposeApplication:
         # This module imports the docker package. ``connect`` has checked that it is installed.
         from splitbrain.substrates.docker.compose.replica import ProjectReplica
 
-        (directory / "logs").mkdir(exist_ok=True)
+        self._logs = directory / "logs"
+        self._logs.mkdir(exist_ok=True)
         run = RunInfo(
             spec=self.spec,
             directory=str(directory),
@@ -372,9 +374,12 @@ class ComposeApplication:
         limit_s = max(LONG_START * self._ready_s, self.ready_s(node))
         deadline_s = time.monotonic() + limit_s
         problem = ""
+        if is_job:
+            self._running_jobs.add(node)
         while not problem:
             if container.state().status == "exited":
                 code = await container.exit_code()
+                self._running_jobs.discard(node)
                 if code == 0 and is_job:
                     return
                 problem = f"it exited with exit code {code}"
@@ -388,7 +393,16 @@ class ComposeApplication:
                 )
             else:
                 await asyncio.sleep(_POLL_S)
-        raise NodeFailed(node, problem, await container.log_tail())
+        log = await container.log_tail()
+        if is_job:
+            problem += f". {log_reference(self._logs / f'{node}.log', log)}"
+        raise NodeFailed(node, problem, log)
+
+    def describe_wait(self) -> str:
+        return "; ".join(
+            f"{node} has not finished, and its log is {self._logs / node}.log"
+            for node in list(self._running_jobs)
+        )
 
     def ready_s(self, node: str) -> float:
         return max(self._ready_s, self.node(node).health_limit_s)

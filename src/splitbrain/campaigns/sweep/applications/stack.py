@@ -11,7 +11,7 @@ from collections import ChainMap
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Final, cast
+from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
@@ -41,6 +41,7 @@ from splitbrain.substrates.lossy_disk.client import DiskClient
 from splitbrain.substrates.proxy import LinkSpec
 from splitbrain.substrates.proxy.client import Proxies
 from splitbrain.substrates.real.disk import LocalDisk
+from splitbrain.substrates.real.node import RealNode
 from splitbrain.substrates.real.preloading import Preloader
 from splitbrain.substrates.real.testbed import HOST, gather_all
 from splitbrain.systems.stack.commands import OutsideView
@@ -221,6 +222,7 @@ class StackApplication:
             testbed,
             random=run.random,
             pacer=LoopPacer(testbed),
+            logs=directory / "logs",
         )
         try:
             await self._start_servers()
@@ -459,8 +461,11 @@ class StackApplication:
             finally:
                 await self._testbed.close()
 
-    def node(self, name: str) -> Node:
+    def node(self, name: str) -> RealNode[Any]:
         return self._bed.node(name)
+
+    def describe_wait(self) -> str:
+        return self._running.describe_wait() if hasattr(self, "_running") else ""
 
     def ready_s(self, node: str) -> float:
         return self._ready_s

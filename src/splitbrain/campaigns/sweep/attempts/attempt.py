@@ -11,7 +11,11 @@ from functools import partial
 from typing import Any, Final, Literal, NamedTuple
 
 from splitbrain.campaigns.sweep.applications.actions import ActionTraffic
-from splitbrain.campaigns.sweep.applications.application import Bypass, SweptApplication
+from splitbrain.campaigns.sweep.applications.application import (
+    Bypass,
+    SweptApplication,
+    starting_text,
+)
 from splitbrain.campaigns.sweep.applications.disks import ProgramDisks
 from splitbrain.campaigns.sweep.attempts.disk_faults import DiskFaults
 from splitbrain.campaigns.sweep.attempts.faults import AttemptFaults
@@ -19,12 +23,12 @@ from splitbrain.campaigns.sweep.attempts.observer import StateObserver
 from splitbrain.campaigns.sweep.attempts.programs import GAP_S, POLL_S, Programs
 from splitbrain.campaigns.sweep.attempts.quiet import Quiet
 from splitbrain.campaigns.sweep.attempts.race import Race
+from splitbrain.campaigns.sweep.attempts.recovery import Recovery
 from splitbrain.campaigns.sweep.attempts.startup import AttemptStartup
 from splitbrain.campaigns.sweep.calls import (
     CLIENT,
     FILES,
     NO_FAULTS,
-    STORAGE_FAULTS,
     AttemptSchedule,
     FaultStep,
     Observed,
@@ -35,9 +39,10 @@ from splitbrain.campaigns.sweep.observing.snapshot import Start, objection_to_st
 from splitbrain.campaigns.sweep.observing.traffic import AttemptTraffic, Habits, UsualStart
 from splitbrain.campaigns.sweep.observing.triggers import Triggers
 from splitbrain.campaigns.sweep.observing.views import look_up_catalog
+from splitbrain.campaigns.sweep.planning.failed_starts import FailedStart
 from splitbrain.campaigns.sweep.settings import PATIENCE, READY_S, SweepSettings
 from splitbrain.checkers.runs.attempts import CHECK, EXITED, HUNG, MISSED, UNHEALTHY, UNPREPARED
-from splitbrain.checkers.runs.node_crash import fatal_line
+from splitbrain.checkers.runs.node_crash import last_relevant_line
 from splitbrain.env.tasks import end_tasks, start_task
 from splitbrain.errors import CannotError
 from splitbrain.history.op import NEMESIS, Op, OpType
@@ -47,8 +52,11 @@ from splitbrain.substrates.proxy import CONNECT, HeldCall, LinkState
 
 _HUNG_S: Final = 30.0
 _PASSWORD: Final = re.compile(r"(://[^/:@\s]*:)[^/@\s]+@")
-_PORT_IN_USE: Final = re.compile(r"address (?:already )?in use|ADDRINUSE", re.IGNORECASE)
 _TEXT_MAX: Final = 2000
+
+
+def _without_passwords(text: str) -> str:
+    return _PASSWORD.sub(r"\1***@", text)
 
 
 class Study(NamedTuple):
@@ -141,6 +149,7 @@ class SweepAttempt:
         saved_start: the first start from which this attempt has saved the snapshot, if it has.
         launched_ns: when the data had been reset, and the first program was launched.
         ready_ns: when the application was ready for the test.
+        failed_start: after ``finish``, the first program that a fault has left unable to start.
     """
 
     def __init__(
@@ -180,7 +189,10 @@ class SweepAttempt:
         self.traffic = AttemptTraffic(
             application, habits, time.monotonic_ns(), is_learning=bool(self._study)
         )
-        self.programs = Programs(application, usual, self.traffic, self._on_exit)
+        patience = PATIENCE if request.purpose == "confirmation" else 1
+        self.programs = Programs(
+            application, usual, self.traffic, self._on_exit, patience=patience
+        )
         self._triggers = Triggers(
             schedule.steps, application, self.traffic, habits.idle, stall_s=settings.stall_s
         )
@@ -235,6 +247,7 @@ class SweepAttempt:
         self.launched_ns = 0
         self.ready_ns = 0
         self.ended_ns = 0
+        self.failed_start: FailedStart | None = None
         self._supervisor: list[asyncio.Task[None]] = []
         self._race: Race | None = None
         self._misplaced: list[FaultStep] = []
@@ -264,7 +277,7 @@ class SweepAttempt:
 
     def record(self, process: int, kind: OpType, f: str, value: Any, error: str = "") -> None:
         """Append an event to the history."""
-        error = _PASSWORD.sub(r"\1***@", error)[:_TEXT_MAX]
+        error = _without_passwords(error)[:_TEXT_MAX]
         self.ops.append(
             Op(
                 index=len(self.ops),
@@ -276,6 +289,27 @@ class SweepAttempt:
                 error=error or None,
             )
         )
+
+    def describe_wait(self) -> str:
+        """Describe what is in progress, as in ``the action had been running for 80 s``."""
+        if not self.ready_ns:
+            return starting_text(self.application)
+        unfinished: dict[int, Op] = {}
+        for op in list(self.ops):
+            if op.type == "invoke":
+                unfinished[op.process] = op
+            else:
+                unfinished.pop(op.process, None)
+        for op in unfinished.values():
+            name = op.value.get("actor") or op.value["name"]
+            if not name.startswith("the "):
+                name = f"the {'check' if op.f == CHECK else 'action'} {name}"
+            return f"{name} had been running for {(self.time_ns() - op.time_ns) / 1e9:.0f} s"
+        if self._is_over:
+            return "the test's teardown was running"
+        if self.ended_ns and (nodes := self.programs.starting):
+            return f"{nodes[0]} was not ready again"
+        return f"the test had been running for {(self.time_ns() - self.ready_ns) / 1e9:.0f} s"
 
     def _on_exit(self, node: str) -> None:
         self.record(NEMESIS, "info", EXITED, {"node": node})
@@ -574,13 +608,9 @@ class SweepAttempt:
             elif self._study and self.traffic.is_armed and not self.quiet.is_checked:
                 await self._look_for_trailing_calls()
             await self._collect_bypasses("test" if self.traffic.is_armed else "startup")
-            self.programs.supervise()
-            await asyncio.sleep(0)  # records an exit that has just been noticed
-            if not self.programs.is_recovering:
-                for node in self.programs.starting:
-                    await self._record_failed_start(node)
-            for text in self._misses():
+            for text in self._misses():  # a fault that strikes from now on is too late
                 self.record(NEMESIS, "info", MISSED, {"text": text})
+            await self._examine_programs()
         finally:
             await self._disarm()  # the programs keep running for the teardown of fixtures
         if self._lost is None:
@@ -590,19 +620,34 @@ class SweepAttempt:
                 look_up_catalog, self.application, self.traffic.all_calls
             )
 
-    async def _record_failed_start(self, node: str) -> None:
-        """A program is *damaged* if it keeps exiting after a fault at files, and its port is free."""
-        log = self.programs.exit_logs.get(node)
-        has_file_fault = any(
-            call.is_file or call.fault in STORAGE_FAULTS
-            for call in self.traffic.all_calls
-            if call.fault
+    async def _examine_programs(self) -> None:
+        """Record the programs that are down, or that were not ready when the test ended."""
+        programs = self.programs
+        programs.supervise()
+        await asyncio.sleep(0)  # lets the restart of a program that has just exited begin
+        unready = [] if programs.is_recovering else programs.starting
+        recovery = Recovery(
+            self.application,
+            programs,
+            self.faults,
+            recovery_s=self.settings.recovery_s,
+            is_confirmation=self._request.purpose == "confirmation",
         )
-        is_damaged = (
-            has_file_fault and log is not None and not any(map(_PORT_IN_USE.search, log))
-        )
-        reason = fatal_line(list(reversed(log or ())))
-        self.record(NEMESIS, "info", UNHEALTHY, {"node": node, "damaged": is_damaged}, reason)
+        first = next((op.f for op in self.ops if op.f.startswith((EXITED, "start-"))), EXITED)
+        if first != EXITED and not self.schedule.control:
+            starts = await recovery.failed_starts()
+            # If an abandoned program has recovered, the others may only be missing its setup.
+            if starts and self._startup.abandoned <= {start.node for start in starts}:
+                line = _without_passwords(starts[0].log_line)
+                self.failed_start = starts[0]._replace(log_line=line)
+                for node, exit_code, waited_s, line in starts:
+                    value = {"down": True, "exit_code": exit_code, "waited_s": waited_s}
+                    self.record(NEMESIS, "info", UNHEALTHY, {"node": node, **value}, line)
+                return
+        is_looping = not programs.is_recovering
+        for node in dict.fromkeys([*unready, *(programs.starting if is_looping else ())]):
+            line = last_relevant_line(await recovery.log_of(node))
+            self.record(NEMESIS, "info", UNHEALTHY, {"node": node}, line)
 
     def _misses(self) -> Iterator[str]:
         has_kept_lock = self._was_blocked and (self.faults.waiting or self.schedule.order)

@@ -255,6 +255,11 @@ class Sweep:
             _call(action)
         return usual if control.kind == "lose" and not outcome.ok else outcome
 
+    @property
+    def _has_unready_program(self) -> bool:
+        """Whether a fault during the startup may be the reason why a fixture has failed."""
+        return bool(self._attempt.faults.struck and self._attempt.programs.starting)
+
     def _note_replayed_value(self) -> None:
         self._attempt.has_used_replayed_value = True
 

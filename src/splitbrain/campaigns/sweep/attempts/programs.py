@@ -11,7 +11,9 @@ import contextlib
 import logging
 import math
 import time
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass
 from typing import Final
 
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
@@ -33,9 +35,32 @@ _BUSY_S: Final = 5.0
 _FILE_GAP_S: Final = 0.15
 """A program that waits for its tracer seems idle, so it counts as busy this long after a change."""
 _RESTART_DELAY_S: Final = 0.2
-_EXCUSED_EXITS: Final = 3
+_WATCHED_DELAY_S: Final = 1.0
+EXCUSED_EXITS: Final = 3
 """After this many exits, a restart no longer extends the deadline of a check."""
 _LOG: Final = logging.getLogger(__name__)
+
+
+@dataclass
+class Starts:
+    """The starts of one program. The times are monotonic.
+
+    Attributes:
+        launched_s: when its latest process was launched.
+        ready_s: when it last became ready.
+        is_hung: whether that process has not become ready in time, and is still alive.
+        exits: how often it has exited by itself. The remaining attributes describe the last exit.
+        failed_launch_s: when that process was launched.
+    """
+
+    has_port: bool = False
+    launched_s: float = 0.0
+    ready_s: float = 0.0
+    is_hung: bool = False
+    exits: int = 0
+    failed_launch_s: float = 0.0
+    exit_code: int = 0
+    exit_log: Sequence[str] = ()
 
 
 class Programs:
@@ -43,13 +68,13 @@ class Programs:
 
     Args:
         on_exit: called with a node that has exited by itself.
+        patience: how many times its usual limit a program gets to become ready after a fault.
 
     Attributes:
         starting: the nodes that are down, or not ready yet.
         killed: the services that a fault has killed.
         recovered_s: the monotonic time at which a program last became ready.
         took_s: how long each node has worked before it was first ready.
-        exit_logs: the end of each node's log when it last exited by itself.
         failure: describes the first program that exited or did not become ready.
     """
 
@@ -59,11 +84,15 @@ class Programs:
         usual: UsualStart,
         traffic: AttemptTraffic,
         on_exit: Callable[[str], None],
+        *,
+        patience: int,
     ) -> None:
         self._application = application
         self._usual = usual
         self._traffic = traffic
         self._on_exit = on_exit
+        self._patience = patience
+        self._is_watched = False
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._launches: dict[str, asyncio.Task[None]] = {}
         self._failed_s: dict[str, float] = {}
@@ -72,7 +101,7 @@ class Programs:
         self._exits = 0
         self.failure: NodeFailed | None = None
         self.killed: set[str] = set()
-        self.exit_logs: dict[str, Sequence[str]] = {}
+        self.starts = defaultdict[str, Starts](Starts)
         self.recovered_s = 0.0
         self.took_s: dict[str, float] = {}
 
@@ -87,7 +116,7 @@ class Programs:
     @property
     def is_recovering(self) -> bool:
         """Whether a check must wait for a restart, as opposed to a crash loop."""
-        return bool(self.starting) and self._exits <= _EXCUSED_EXITS
+        return bool(self.starting) and self._exits <= EXCUSED_EXITS
 
     def launch(self, node: str, launch: Launch) -> None:
         """Start a program for the first time in this attempt."""
@@ -131,6 +160,7 @@ class Programs:
                 listens = await self._is_listening(node)
                 if listens is not None:
                     silent_s = now_s  # a container may reveal its port only by listening
+            self.starts[node].has_port |= listens is not None
             silent_s = max(silent_s, *first_requests.values(), 0)
             deadline_s = self._deadline_s(node, began_s, awaits_port=listens is False)
             has_signs = bool(listens or first_requests)
@@ -167,7 +197,7 @@ class Programs:
         traffic = self._traffic
         ready_s = self._application.ready_s(node)
         if traffic.has_fault:
-            return began_s + ready_s + 2 * self._usual.took_s.get(node, 0)
+            return began_s + self._patience * ready_s + 2 * self._usual.took_s.get(node, 0)
         progress_s = traffic.migrated_s[node]
         if awaits_port:
             is_waiting = any(call.node == node for call in traffic.pending.values())
@@ -189,6 +219,15 @@ class Programs:
             yield
         finally:
             self._is_supervising = True
+
+    @contextlib.contextmanager
+    def watched(self) -> Iterator[None]:
+        """Restart programs less often, and omit their exits from the history, during a long wait."""
+        self._is_watched = True
+        try:
+            yield
+        finally:
+            self._is_watched = False
 
     def supervise(self) -> None:
         """Restart the programs that have exited since the last call."""
@@ -212,20 +251,20 @@ class Programs:
         ].done():  # ``supervise`` restarts one that had exited before the kill
             self._tasks[node] = asyncio.create_task(self._keep_starting(node))
         task = self._tasks[node]
-        while not task.done() and self._exits <= _EXCUSED_EXITS:
+        while not task.done() and self._exits <= EXCUSED_EXITS:
             await asyncio.wait([task], timeout=POLL_S)
         if task.done() and not task.cancelled():
             task.result()
 
     async def _keep_starting(self, name: str, first_launch: Launch | None = None) -> None:
-        node = self._application.node(name)
+        node, starts = self._application.node(name), self.starts[name]
         while True:
             if first_launch is None and node.state().status == "exited":
-                self._exits += 1
-                self._on_exit(name)
-                self.exit_logs[name] = await node.log_tail()
-                await self._fail(name, "it exited before the test began")
-                await asyncio.sleep(_RESTART_DELAY_S)
+                await self._note_exit(name)
+                await asyncio.sleep(_WATCHED_DELAY_S if self._is_watched else _RESTART_DELAY_S)
+            if node.state().status != "running":
+                starts.launched_s = time.monotonic()
+                starts.is_hung = False
             self._traffic.first_requests[name].clear()
             launch = first_launch or node.restart
             first_launch = None
@@ -235,7 +274,7 @@ class Programs:
             if await self._await_ready(name):
                 break
             if node.state().status != "exited":
-                self._exits = _EXCUSED_EXITS + 1
+                self._exits = EXCUSED_EXITS + 1
                 waited_s = time.monotonic() - launched_s
                 await self._fail(
                     name,
@@ -243,8 +282,22 @@ class Programs:
                     f"in {waited_s:.0f} s. {MORE_TIME}",
                 )
                 self._failed_s[name] = math.inf  # it has had enough time
-        if self._exits <= _EXCUSED_EXITS:
-            self.recovered_s = time.monotonic()
+                starts.is_hung = True
+        starts.is_hung = False
+        starts.ready_s = time.monotonic()
+        if self._exits <= EXCUSED_EXITS:
+            self.recovered_s = starts.ready_s
+
+    async def _note_exit(self, name: str) -> None:
+        node, starts = self._application.node(name), self.starts[name]
+        self._exits += 1
+        starts.is_hung = False
+        if not (self._is_watched and starts.exits):
+            self._on_exit(name)
+        starts.exit_code, starts.exit_log = await node.exit_code(), await node.log_tail()
+        starts.exits += 1
+        starts.failed_launch_s = starts.launched_s
+        await self._fail(name, "it exited before the test began")
 
     async def _launch(self, launch: Launch) -> None:
         """This is never canceled, because a kill could miss a process that is being launched."""

@@ -34,6 +34,9 @@ class AttemptStartup:
         recovery_s: how long the programs may take to continue their startup after a fault.
         ready_s: how long they may take to start without making progress.
         extended: the services whose startup is extended although no fault is waiting.
+
+    Attributes:
+        abandoned: the programs for which the start has stopped waiting. Their setup has not run.
     """
 
     def __init__(
@@ -57,6 +60,7 @@ class AttemptStartup:
         self._ready_s = ready_s
         self._extended = extended
         self.launched_ns = 0
+        self.abandoned: set[str] = set()
         self._has_fault = any(step.point.is_startup for step in faults.waiting)
 
     async def run(
@@ -135,6 +139,8 @@ class AttemptStartup:
         for node, launch in launches.items():
             self._programs.launch(node, launch)
         is_ready = await self._settle(launches, self._usual.startup, 0)
+        if not is_ready:
+            self.abandoned.update(launches.keys() & self._programs.starting)
         self._learn(launches, self._usual.startup)
         self._traffic.starting.difference_update(launches)
         return is_ready

@@ -25,6 +25,7 @@ from splitbrain.campaigns.sweep.attempts.handle import Sweep
 from splitbrain.campaigns.sweep.attempts.trace import AttemptTrace
 from splitbrain.campaigns.sweep.parallel.sharing import Footprint, Surroundings, footprint_of
 from splitbrain.campaigns.sweep.searching.executor import Assignment, Executor
+from splitbrain.campaigns.sweep.searching.time_limit import kill_all
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.env.signals import Signals
 
@@ -183,7 +184,9 @@ class CopySweeper:
             while True:
                 self._assignments.put(self._connection.recv())
         if not self._is_closing:
+            processes = self._executor.test_processes()  # the test may be waiting for them
             signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
+            kill_all(processes)
 
     def advance(self) -> bool:
         """Report the previous attempt, and wait for the next."""

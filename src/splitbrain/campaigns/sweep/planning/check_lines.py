@@ -46,7 +46,7 @@ def lead_lines(leads: Sequence[Lead]) -> Iterator[tuple[str, str]]:
         yield "", f"repeat: {lead.repeat_command}"
     if len(leads) > _LEADS_MAX:
         yield "", f"the report has {plural(len(leads) - _LEADS_MAX, 'further lead')}"
-    if leads:
+    if any(lead.harm != "down" for lead in leads):
         yield (
             "",
             "a lead may be harmless; the setting dismiss (--dismiss) ignores a table or file",

@@ -27,6 +27,7 @@ from splitbrain.campaigns.sweep.calls import (
 from splitbrain.campaigns.sweep.planning.check_lines import control_lines, lead_lines
 from splitbrain.campaigns.sweep.planning.depths import FULL
 from splitbrain.campaigns.sweep.planning.encryption import encryption_lines
+from splitbrain.campaigns.sweep.planning.failed_starts import FailedStart, FailedStartLead
 from splitbrain.campaigns.sweep.planning.ledger import CallEntry
 from splitbrain.campaigns.sweep.planning.plan import SweepPlan
 from splitbrain.campaigns.sweep.planning.treatments import Treatment
@@ -57,6 +58,7 @@ class Finished:
     details: tuple[str, ...]
     waited_s: float = 0.0
     directory: str = ""
+    failed_start: FailedStart | None = None
 
 
 @dataclass
@@ -88,6 +90,7 @@ class SweepFindings:
         is_inspected: whether the test has a check, or makes a call after its last action.
         has_check: false for a command without ``--check``.
         controls: what the check has noticed.
+        failed_starts: the programs that have stayed down. They precede the other ``leads`` at the end.
         confirmed_lead: the schedule of a lead that has recurred.
         states: the label and text of the lines on the comparison of states.
         starter: the lines of a check to start from.
@@ -126,6 +129,7 @@ class SweepFindings:
     has_check: bool = True
     controls: list[ControlRecord] = field(default_factory=list)
     leads: list[Lead] = field(default_factory=list)
+    failed_starts: list[FailedStartLead] = field(default_factory=list)
     confirmed_lead: AttemptSchedule | None = None
     states: list[tuple[str, str]] = field(default_factory=list)
     starter: list[str] = field(default_factory=list)
@@ -238,7 +242,13 @@ def labeled(label: str, text: str) -> str:
 def _confirmation(findings: SweepFindings) -> Iterator[str]:
     assert findings.failure is not None
     waited_s = findings.failure.waited_s
-    if waited_s >= 1:
+    if start := findings.failure.failed_start:
+        yield labeled(
+            "waited",
+            f"{start.waited_s:.0f} s for {start.node} when the attempt was repeated, and a start "
+            "without faults worked; if it is only slow, raise ready_s",
+        )
+    elif waited_s >= 1:
         yield labeled(
             "waited",
             f"{waited_s:.0f} s for the check to pass; if recovery takes longer, raise recovery_s "

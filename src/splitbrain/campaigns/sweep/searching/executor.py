@@ -22,6 +22,7 @@ from splitbrain.campaigns.sweep.attempts.trace import AttemptTrace
 from splitbrain.campaigns.sweep.calls import NO_FAULTS, AttemptSchedule, FaultStep, Observed
 from splitbrain.campaigns.sweep.observing.traffic import Habits
 from splitbrain.campaigns.sweep.planning.verdict import Finished
+from splitbrain.campaigns.sweep.searching.time_limit import AttemptWork
 from splitbrain.campaigns.sweep.searching.trials import Tried
 from splitbrain.campaigns.sweep.settings import PATIENCE, SweepSettings
 from splitbrain.checkers.runs.attempts import CHECK, NO_EFFECT
@@ -32,6 +33,7 @@ from splitbrain.nemesis.triggers.call_points import CallPoint
 from splitbrain.results.sweeps import AttemptRecord, AttemptResult
 from splitbrain.results.text import without_verdict
 from splitbrain.runner.run import open_journal
+from splitbrain.substrates.tools.procfs import Process
 
 _SLOWDOWN: Final = 3
 """How many times as long as a recording a control attempt may take, besides its waits."""
@@ -65,6 +67,7 @@ class Executor:
         label: identifies the application's processes to ``splitbrain heal``, after ``open``.
         can_preload: false once a program with preloaded libraries has failed to start.
         tracer_problem: describes a start that has failed only under the tracers.
+        work: what the test has started in the current attempt, if there is one.
         can_use_seccomp: false if that start has also failed with tracers that use only seccomp.
     """
 
@@ -85,6 +88,7 @@ class Executor:
         self._usual_s = 0.0
         self._began_s = 0.0
         self._deadline: ControlDeadline | None = None
+        self.work: AttemptWork | None = None
         self.can_preload = True
         self.tracer_problem = ""
         self.can_use_seccomp = True
@@ -103,6 +107,16 @@ class Executor:
     def struck(self) -> list[FaultStep]:
         """The faults of the current attempt so far."""
         return self._current.attempt.faults.struck if self._current else []
+
+    def describe_wait(self) -> str:
+        """Describe what the current attempt is doing, or return "". Any thread may call this."""
+        current = self._current
+        return current.attempt.describe_wait() if current else ""
+
+    def test_processes(self) -> list[Process]:
+        """Return the processes that the test has started in this attempt. Any thread may call this."""
+        work = self.work
+        return work.processes() if work else []
 
     def open(self, directory: Path) -> None:
         """Start the servers. ``close`` must follow, even after an error."""
@@ -138,6 +152,7 @@ class Executor:
             CannotError: a service failed to start.
         """
         request = assignment.request
+        self.work = AttemptWork()
         attempt = SweepAttempt(
             self._application,
             self._settings,
@@ -221,11 +236,13 @@ class Executor:
         checks = (op for op in attempt.ops if op.f == CHECK and op.type == "fail")
         waited_s = next((op.value.get("waited_s", 0) for op in checks), 0)
         finished = Finished(record, request.schedule, result.sentence, result.details, waited_s)
+        finished.failed_start = attempt.failed_start
         return Tried(attempt, AttemptTrace.of(attempt, finished))
 
     def stop(self) -> None:
         """Kill the programs of the previous attempt, if there was one."""
         self._cancel_deadline()
+        self.work = None
         if self._current is not None:
             self._loop.run(self._current.attempt.stop())
             self._current = None

@@ -7,6 +7,9 @@ does not recur makes the verdict unknown, unless parallel attempts or an aged sn
 A confirmation also runs without the tracers. If it then passes each time, and fails again with them,
 they have caused the failure, and the attempt counts as passed.
 
+A program that stays down is a failure if a start without faults still works afterward. In a sweep
+without a check it is a lead instead, and the sweep continues.
+
 A planned attempt that ends with an error, or whose fault misses its call, has shown nothing about
 that fault. It is retried a limited number of times.
 """
@@ -26,6 +29,7 @@ from splitbrain.campaigns.sweep.observing.exclusions import Exclusions
 from splitbrain.campaigns.sweep.observing.snapshot import objection_remark
 from splitbrain.campaigns.sweep.observing.traffic import Habits
 from splitbrain.campaigns.sweep.planning import decisions, gaps
+from splitbrain.campaigns.sweep.planning.failed_starts import FailedStart, FailedStartLead
 from splitbrain.campaigns.sweep.planning.leaks import FirstCalls
 from splitbrain.campaigns.sweep.planning.plan import SweepPlan
 from splitbrain.campaigns.sweep.planning.timers import DeferredCalls
@@ -74,6 +78,7 @@ class SweepTrials:
         tracer_failures: the attempts that a tracer has caused to fail.
         first_calls: compares the first attempt with later ones, once it has passed.
         misses: the attempts whose fault should have found its call, but never did.
+        unconfirmed: the failure that is being confirmed.
         undecided: the schedules that have been taken from the plan, and have no result yet.
         is_passivity_refuted: whether a passive service has made a call by itself.
         longest_s: the longest time from the end of a startup to the end of its test.
@@ -111,6 +116,7 @@ class SweepTrials:
         self.first_calls: FirstCalls | None = None
         self.misses: list[Finished] = []
         self.undecided: set[AttemptSchedule] = set()
+        self.unconfirmed: Finished | None = None
         self.longest_s = 0.0
         self.is_passivity_refuted = False
         self.outcomes: list[AttemptOutcome] = []
@@ -309,7 +315,9 @@ class SweepTrials:
         """
         passed = None
         for _ in range(self._confirmations(request.schedule)):
+            self.unconfirmed = failure
             tried = yield request
+            self.unconfirmed = None
             self.collect(tried.trace)
             if tried.result == "failed":
                 if (yield from self._has_snapshot_aged(request, tried)):
@@ -374,30 +382,94 @@ class SweepTrials:
         return _TRIES_AMONG_IDLE_CALLS if is_among_idle_calls else _TRIES
 
     def _confirm(self, request: NextAttempt, failed: Tried) -> Attempts[Tried | None]:
-        """Return a repetition that has passed, if the tracers have caused the failure."""
+        """Return a repetition that has passed, if the failure does not count."""
+        failure = failed.trace.finished
+        for lead in self.findings.failed_starts:
+            if failure.failed_start and failure.failed_start.identity == lead.start.identity:
+                lead.others.add(failure.schedule)
+                self._record_lead(failure.schedule)
+                return None
+        self.unconfirmed = failure
+        passed = yield from self._repeat_failure(
+            request._replace(purpose="confirmation"), failed
+        )
+        self.unconfirmed = None
+        return passed
+
+    def _repeat_failure(self, request: NextAttempt, failed: Tried) -> Attempts[Tried | None]:
         findings, failure = self.findings, failed.trace.finished
-        request = request._replace(purpose="confirmation")
         has_tracer = failed.attempt.has_tracer
         for is_traced in (False, True) if has_tracer else (True,):
             passed = None
             for repetition in range(1, 1 + self._confirmations(failure.schedule)):
                 tried = yield request._replace(is_traced=is_traced)
-                if tried.result == "failed":
-                    findings.failure = failure
-                    findings.repetitions = repetition
-                    if is_traced and has_tracer:
-                        text = (
-                            "may be the cause, because the attempt could not be made without it"
-                        )
-                        findings.tracer_lines.append(("tracer", text))
-                    return None
                 if tried.result == "passed":
                     passed = tried
+                if tried.result != "failed":
+                    continue
+                start = tried.trace.finished.failed_start
+                if failure.failed_start and not start:  # only the check has failed this time
+                    return (yield from self._confirm(request, tried))
+                findings.repetitions = repetition
+                if is_traced and has_tracer:
+                    text = "may be the cause, because the attempt could not be made without it"
+                    findings.tracer_lines.append(("tracer", text))
+                if start:
+                    yield from self._accept_failed_start(failure, start)
+                else:
+                    findings.failure = failure
+                return None
             if passed and not is_traced:
                 if (yield from self._blame_tracer(request, failure, passed)):
                     return passed
                 break
-        findings.doubts.append(("unconfirmed", failure))
+            if failure.failed_start and tried.result == "error":  # it has recovered, but late
+                break
+        return self._doubt(failure, passed, tried)
+
+    def _accept_failed_start(self, failure: Finished, start: FailedStart) -> Attempts[None]:
+        """A fault is the cause of a start that has failed again only if a fresh one still works."""
+        findings = self.findings
+        fresh = yield NextAttempt(NO_FAULTS, "confirmation")
+        if failure.failed_start:
+            failure.failed_start = failure.failed_start._replace(waited_s=start.waited_s)
+        if fresh.result != "passed":
+            findings.doubts.append((TEST_ERROR, fresh.trace.finished))
+        elif findings.has_check:
+            findings.failure = failure
+        else:
+            start = failure.failed_start or start
+            lead = FailedStartLead(start, failure.schedule, failure.directory)
+            findings.failed_starts.append(lead)
+            self._record_lead(failure.schedule)
+
+    def _record_lead(self, schedule: AttemptSchedule) -> None:
+        """A lead is no failure of the test, so its faults count as tried."""
+        self.plan.ledger.record_pass(schedule)
+        if schedule not in self.findings.passed:
+            self.findings.passed.append(schedule)
+
+    def _doubt(self, failure: Finished, passed: Tried | None, last: Tried) -> Tried | None:
+        """Record a failure that has not recurred. Return ``passed`` if it counts instead.
+
+        A start that was only slow is not a failure, and neither is a lead that does not recur.
+        """
+        findings, start = self.findings, failure.failed_start
+        if start and passed and (start.exit_code is None or not findings.has_check):
+            text = (
+                f"{start.node} did not start in time in attempt {failure.record.number}, but did "
+                "when that was repeated; if it is slow, raise ready_s (--ready-s)"
+            )
+            findings.remarks.append(("warning", text))
+            self.keep_outcome(passed.trace)
+            self.record_pass(passed.trace, had_error=False)
+            return passed
+        if start and not passed and last.result == "error":
+            findings.doubts.append((TEST_ERROR, last.trace.finished))
+            text = f"{start.node} may only need more time to recover; raise recovery_s"
+            findings.remarks.append(("warning", text))
+        else:
+            findings.doubts.append(("unconfirmed", failure))
         return None
 
     def _examine_error(self, request: NextAttempt, failed: Tried) -> Attempts[Tried | None]:
