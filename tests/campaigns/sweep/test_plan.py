@@ -297,6 +297,37 @@ def test_a_call_that_is_retried_is_delayed_first():
     assert [it.steps[0].point for it in plan.remaining] == [calls[1].before, calls[0].before]
 
 
+def test_idle_calls_follow_all_calls_of_the_action_but_keep_their_depth():
+    calls = [call("COMMIT[poll]", is_idle=True, is_in_action=True, may_write=True)]
+    calls += [call("SELECT"), call("COMMIT")]
+
+    def order(depth):
+        plan = SweepPlan(SweepSettings(faults=("lost-reply", "pause"), depth=depth), (), ())
+        plan.add_recordings([calls] * 2)
+        plan.add_startups([[call("COMMIT[start]", is_startup=True)]] * 2)
+        return [plan.pop().steps[0].point.name.signature for _ in range(len(plan))]
+
+    assert order("writes") == ["COMMIT", "COMMIT[poll]"]
+    runs = [signature for signature, _ in itertools.groupby(order("full"))]
+    assert runs == ["COMMIT", "SELECT", "COMMIT[poll]", "COMMIT[start]"]
+
+
+def test_the_calls_that_double_a_plan_are_named_and_tried_last():
+    plan = SweepPlan(SweepSettings(faults=("lost-reply",)), (), ())
+    plan.add_recordings([[call("SELECT", occurrence) for occurrence in range(1, 5)]] * 2)
+    plan.announce()
+    noise = [call("COMMIT[noise]", occurrence) for occurrence in range(1, 4)]
+    plan.account(AttemptSchedule(), [call("COMMIT[late]"), *noise[:2]])
+    assert not plan.growth.describe()
+
+    plan.account(AttemptSchedule(), noise)
+    order = [plan.pop().steps[0].point.name.signature for _ in range(len(plan))]
+    assert order == ["COMMIT[late]", *["SELECT"] * 4, *["COMMIT[noise]"] * 3]
+    assert plan.growth.describe().startswith(
+        "the plan grew from 4 to 8 attempts, so those added at web->db COMMIT[noise] (+3) were"
+    )
+
+
 def preemptions(order):
     return sum(
         a != b and a in order[n + 1 :] for n, (a, b) in enumerate(itertools.pairwise(order))

@@ -26,6 +26,7 @@ from splitbrain.campaigns.sweep.applications.application import SweptApplication
 from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt
 from splitbrain.campaigns.sweep.attempts.handle import Sweep
 from splitbrain.campaigns.sweep.calls import NO_FAULTS, AttemptSchedule
+from splitbrain.campaigns.sweep.observing.random_names import assumption
 from splitbrain.campaigns.sweep.parallel.copies import CopyCommand
 from splitbrain.campaigns.sweep.parallel.cost import Estimate, Meter
 from splitbrain.campaigns.sweep.parallel.jobs import Job, Jobs, assign
@@ -60,7 +61,7 @@ from splitbrain.results.runs import at_work, fresh_directory
 from splitbrain.results.sweep_page import write_sweep_page
 from splitbrain.results.sweep_summary import append_to_step_summary
 from splitbrain.results.sweeps import SweepRecord, sweep_text
-from splitbrain.results.text import plural
+from splitbrain.results.text import plural, visible
 from splitbrain.runner.checking.evaluation import EXIT_CODES
 
 DRY_RUN: Final = "dry-run"
@@ -159,6 +160,7 @@ class Sweeper:
         self._tried: Tried | None = None
         self._is_batch = False
         self._traced_attempts = 0
+        self._reported_growth = 0
         self._surroundings = Surroundings(0, store.absolute(), output_files())
         self._footprints: list[Footprint] = []
         self._activity = "starting the servers"
@@ -322,11 +324,21 @@ class Sweeper:
         if self._trials.has_escape:
             return False
         assert self._next is not None
+        self._report_growth()
         if self._is_batch:
             self._turn.enter_context(self._neighbors.running(is_alone=False))
         elif self._next.is_repetition and self._trials.settings.jobs != 1:
             self._turn.enter_context(self._neighbors.running(is_alone=True))
         return True
+
+    def _report_growth(self) -> None:
+        """Name the calls that have doubled the plan, and again whenever their attempts double."""
+        with self._jobs.lock:
+            growth = self._trials.plan.growth
+            added, text = len(growth.added), growth.describe()
+        if text and added > 2 * self._reported_growth:
+            self._reported_growth = added
+            self._display.print([visible(text)])
 
     def _all_steps(self) -> Steps[None]:
         can_begin = yield from self._search.record()
@@ -334,6 +346,7 @@ class Sweeper:
             return
         trials = self._trials
         if trials.only is None:
+            trials.plan.announce()
             estimate = Estimate(trials, self._meter, self._neighbors)
             lines = [labeled(*line) for line in estimate.lines(self._records.elapsed_s)]
             self._records.save(estimate=tuple(lines))
@@ -481,6 +494,10 @@ class Sweeper:
         findings = trials.findings
         remarks = self._executor.remarks() if records.attempts else []
         findings.remarks += dict.fromkeys([*remarks, *self._jobs.remarks])
+        if text := trials.plan.growth.describe():
+            findings.remarks.append(("plan", text))
+        if trials.habits.random_names.patterns:
+            findings.remarks.append(("assumed", assumption(trials.habits.random_names)))
         if failures := trials.tracer_failures:
             method = "ptrace" if trials.uses_ptrace else "seccomp"
             text = (

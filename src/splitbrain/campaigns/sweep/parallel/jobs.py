@@ -316,6 +316,7 @@ class Jobs:
         """A copy begins with an attempt without faults, which warms up its caches."""
         request = job.request or NextAttempt(NO_FAULTS, "recording")
         with self.lock:
+            self._habits.random_names = self._trials.habits.random_names
             assignment = assign(self._trials, request)._replace(habits=self._habits)
         settings = self._trials.settings
         waits_s = PATIENCE * settings.recovery_s + settings.stall_s

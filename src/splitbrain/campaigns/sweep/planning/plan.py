@@ -7,7 +7,10 @@ The attempts are ordered by their depth (see ``depths``), and within it as follo
 3. Add a further fault at the new kinds of writes that a fault causes, which are in recovery code.
 4. Delay or partition the calls that the application retries or polls with. Preempt races more often.
 5. Kill or partition each program at the calls of its startup.
-6. Try the remaining faults at writes, then at reads, then at repetitions, and last at idle calls.
+6. Try the remaining faults at writes, then at reads, and then at repetitions.
+
+Two kinds of attempts wait longer than their depth requires (see ``Turn``): those at idle calls, and
+those that have made the plan outgrow its estimate.
 
 Guesses about a call determine this order and the choice of further faults. ``decisions`` selects
 the calls that get faults, and the ``ledger`` accounts for the others.
@@ -17,6 +20,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
+from enum import IntEnum
 from typing import Final, NamedTuple
 
 from splitbrain.campaigns.sweep.calls import (
@@ -31,6 +35,7 @@ from splitbrain.campaigns.sweep.calls import (
     RaceChoice,
 )
 from splitbrain.campaigns.sweep.planning import decisions, depths, file_kills
+from splitbrain.campaigns.sweep.planning.growth import PlanGrowth
 from splitbrain.campaigns.sweep.planning.ledger import CallEntry, CallLedger
 from splitbrain.campaigns.sweep.planning.selection import (
     Recording,
@@ -42,6 +47,7 @@ from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
 from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, CallPoint, Name
 from splitbrain.results.sweeps import DEPTHS, PlannedFault
+from splitbrain.substrates.proxy.knowledge import RandomNames
 
 _WRITES, _DROPS, _RECOVERY, _RETRIED, _STARTUP, _OTHER_WRITES, _READS, _REPETITIONS, _IDLE = (
     range(9)
@@ -101,12 +107,33 @@ def _rank(fault: str, call: Observed) -> int:
     return _WRITES if occurrence == 1 and is_after else _OTHER_WRITES
 
 
+class Turn(IntEnum):
+    """The parts of a sweep, in the order in which they run."""
+
+    WRITES = 0
+    CALLS = 1
+    IDLE_CALLS = 2
+    FULL = 3
+    GROWTH = 4
+
+
 class Position(NamedTuple):
-    """The place of an attempt in the order of the plan."""
+    """The place of an attempt in the order of the plan.
+
+    Attributes:
+        is_idle: whether it is a first fault at an idle call.
+    """
 
     depth: int
     rank: int
     tie: int
+    is_idle: bool = False
+
+    @property
+    def turn(self) -> Turn:
+        if self.is_idle and self.depth < depths.FULL:
+            return Turn.IDLE_CALLS
+        return (Turn.WRITES, Turn.CALLS, Turn.FULL)[self.depth]
 
 
 class SweepPlan:
@@ -121,6 +148,7 @@ class SweepPlan:
         depth: the greatest depth whose attempts are to be made. The plan's length counts only those.
         storing: the unprotected programs that keep data in files.
         has_more_orders: whether a race has orders beyond the limit on preemptions.
+        growth: what has been added up to ``depth``, since ``announce``.
     """
 
     def __init__(
@@ -133,6 +161,7 @@ class SweepPlan:
         self.depth = DEPTHS.index(settings.depth)
         self.storing = frozenset[str]()
         self.has_more_orders = False
+        self.growth = PlanGrowth()
         self._skipped: dict[CallPoint, Treatment] = {}
         self._recorded: set[CallPoint | None] = set()
         self._recorded_names: set[Name] = set()
@@ -152,18 +181,37 @@ class SweepPlan:
         """The remaining schedules of each depth."""
 
     def pop(self) -> AttemptSchedule:
-        """Remove and return the first schedule of the shallowest depth that has one."""
-        queue = next(queue for queue in self._queues if queue)
-        schedule = min(queue, key=self.position)
-        del queue[schedule]
+        """Remove and return the next schedule. The plan must not be empty."""
+        turns = self._turns()
+        schedule = min(turns, key=lambda each: (turns[each], self.position(each)))
+        del self._queues[self.depth_of(schedule)][schedule]
         return schedule
+
+    def _turns(self) -> dict[AttemptSchedule, Turn]:
+        """Return the turn of each attempt that is still to be made."""
+        postponed = self.growth.postponed()
+        return {
+            schedule: Turn.GROWTH if schedule in postponed else self.position(schedule).turn
+            for queue in self._queues[: self.depth + 1]
+            for schedule in queue
+        }
+
+    def count_until(self, last: Turn) -> int:
+        """Return how many attempts remain until the end of a turn."""
+        if last is Turn.GROWTH:
+            return len(self)
+        return sum(turn <= last for turn in self._turns().values())
+
+    def announce(self) -> None:
+        """Take the current number of attempts as the estimate, against which growth is measured."""
+        self.growth.estimate = len(self)
 
     def put_back(self, schedule: AttemptSchedule) -> None:
         self._queues[self.depth_of(schedule)][schedule] = None
 
     @property
     def remaining(self) -> list[AttemptSchedule]:
-        """The schedules of all depths, in order."""
+        """The schedules of all depths, ordered by their positions."""
         return [
             schedule for queue in self._queues for schedule in sorted(queue, key=self.position)
         ]
@@ -319,7 +367,30 @@ class SweepPlan:
     def _withdraw(self, entry: CallEntry) -> None:
         for schedule in self.remaining:
             if self.ledger.targets_of(schedule) == [entry]:
-                del self._queues[self.depth_of(schedule)][schedule]
+                self._remove(schedule)
+
+    def _remove(self, schedule: AttemptSchedule) -> None:
+        self._queues[self.depth_of(schedule)].pop(schedule, None)
+        self.growth.added.pop(schedule, None)
+
+    def withdraw_renamed(self, names: RandomNames) -> list[AttemptSchedule]:
+        """Withdraw the faults at calls whose names the proxy now masks.
+
+        Return the attempts that have revealed those calls. Repeating them plans the faults again,
+        under the new names.
+        """
+        renamed = set[CallPoint]()
+        for entry in self.ledger.open_entries:
+            signature = entry.call.name.signature
+            if names.mask(signature) != signature:
+                entry.treatment = Treatment.RENAMED
+                renamed.update(entry.points.values())
+        causes: dict[AttemptSchedule, None] = {}
+        for schedule in self._positions:
+            if schedule.steps and schedule.steps[-1].point in renamed:
+                self._remove(schedule)
+                causes[schedule._replace(steps=schedule.steps[:-1])] = None
+        return [schedule for schedule in causes if schedule in self]
 
     def add_recovery(
         self, schedule: AttemptSchedule, calls: Sequence[Observed], *, is_parallel: bool = False
@@ -448,16 +519,19 @@ class SweepPlan:
         self._push(AttemptSchedule(order=order), position)
 
     def _push(self, schedule: AttemptSchedule, position: Position) -> None:
-        """Calls with different replies share the point before them, and the shallower one decides."""
-        if schedule not in self:
-            self._positions[schedule] = position
-            self.put_back(schedule)
-            return
-        depth = self.depth_of(schedule)
-        if position.depth < depth and schedule in self._queues[depth]:
-            del self._queues[depth][schedule]
-            self._positions[schedule] = position
-            self.put_back(schedule)
+        """Calls with different replies share the point before them, and the earlier one decides."""
+        if known := self._positions.get(schedule):
+            if schedule not in self._queues[known.depth]:
+                return
+            earlier = position if position.turn < known.turn else known
+            position = earlier._replace(depth=min(position.depth, known.depth))
+            if position.depth != known.depth:
+                del self._queues[known.depth][schedule]
+        is_new_work = position.depth <= self.depth and not (known and known.depth <= self.depth)
+        if is_new_work:
+            self.growth.add(schedule)
+        self._positions[schedule] = position
+        self.put_back(schedule)
 
     def _add_entry(self, entry: CallEntry) -> None:
         """Plan the faults at a call. ``account`` counts one that gets none."""
@@ -479,7 +553,7 @@ class SweepPlan:
         entry.depth = min(step_depths, default=depths.FULL)
         for step, depth in zip(steps, step_depths, strict=True):
             tie = int(call.has_effect) if call.is_startup else _urgency(step.fault, call)
-            position = Position(depth, _rank(step.fault, call), tie)
+            position = Position(depth, _rank(step.fault, call), tie, call.is_idle)
             self._push(AttemptSchedule((step,), entry.order), position)
 
     def _steps(self, entry: CallEntry) -> list[FaultStep]:

@@ -56,6 +56,7 @@ class Treatment(Enum):
     AFTER_FAULT = Extent.NONE, "that followed a fault, and got no further one"
     OTHER_ORDER = Extent.NONE, "that occurred only in other orders of the race"
     UNDER_LOAD = Extent.NONE, "seen only in parallel attempts, and missed by all faults"
+    RENAMED = Extent.NONE, "with random names, which were masked in later attempts"
     MISSED_WRITE = Extent.GAP, "that occurred in only some attempts"
     MISSED_RECOVERY = Extent.GAP, "that followed a fault, and got no further one"
 

@@ -14,7 +14,9 @@ from splitbrain.campaigns.sweep.attempts.trace import AttemptTrace
 from splitbrain.campaigns.sweep.calls import AttemptSchedule
 from splitbrain.campaigns.sweep.planning import decisions
 from splitbrain.campaigns.sweep.planning.ledger import CallEntry
+from splitbrain.campaigns.sweep.planning.plan import Turn
 from splitbrain.campaigns.sweep.searching.trials import SweepTrials
+from splitbrain.substrates.proxy.knowledge import RandomNames
 
 _ERRORS_MAX: Final = 3
 """This many errors end a batch, because the copies may be disturbing each other."""
@@ -40,7 +42,7 @@ class SuspectSchedule(NamedTuple):
 
 
 class AttemptBatch:
-    """Hands out the planned attempts, until one fails or a depth with suspects is complete.
+    """Hands out the planned attempts, until one fails or a turn with suspects is complete.
 
     Attributes:
         suspects: those that have failed come first.
@@ -49,9 +51,10 @@ class AttemptBatch:
     def __init__(self, trials: SweepTrials) -> None:
         self._trials = trials
         self._plan = trials.plan
-        self._depth = trials.plan.depth
+        self._last_turn = Turn.GROWTH
         self._again = deque[AttemptSchedule]()
         self._tries = Counter[AttemptSchedule]()
+        self._first_names: dict[AttemptSchedule, RandomNames] = {}
         self._misses = Counter[CallEntry]()
         self._errors = 0
         self._has_failure = False
@@ -64,12 +67,14 @@ class AttemptBatch:
             return 0
         if self._trials.has_escape:
             return 0
-        return len(self._again) + self._plan.count(self._depth)
+        return len(self._again) + self._plan.count_until(self._last_turn)
 
     def take(self) -> NextAttempt:
         """Return the next attempt. One must be ``waiting``."""
         schedule = self._again.popleft() if self._again else self._trials.take()
         self._tries[schedule] += 1
+        if self._tries[schedule] == 1:
+            self._first_names[schedule] = self._trials.habits.random_names
         return NextAttempt(schedule, "sweep")
 
     def give(self, request: NextAttempt, trace: AttemptTrace | None) -> None:
@@ -79,6 +84,10 @@ class AttemptBatch:
             self._suspect(schedule, trace)
             return
         trials.collect(trace)
+        names = trials.habits.random_names
+        if self._first_names.pop(schedule, names) != names:  # see SweepTrials.make
+            self._again.append(schedule)
+            return
         if trace.result == "passed":
             trials.record_pass(trace, had_error=False)
             trials.finish(schedule, trace)
@@ -120,7 +129,8 @@ class AttemptBatch:
         self.suspects.sort(
             key=lambda other: (other.result != "failed", self._plan.position(other.schedule))
         )
-        self._depth = min(self._depth, self._plan.depth_of(schedule))
+        if schedule not in self._plan.growth.postponed():
+            self._last_turn = min(self._last_turn, self._plan.position(schedule).turn)
         if suspect.result == "failed":
             self._has_failure = True
         elif suspect.result == "error":

@@ -8,7 +8,8 @@
 
 If the first start is worth saving, steps 2 and 3 begin from a snapshot. They are repeated without it
 if the test does not pass from it, or makes other calls. All steps are repeated without the tracers if
-the test passes only without them.
+the test passes only without them. Steps 2 and 3 are also repeated if they show that words in the
+names of calls are random, which the proxy then masks.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from typing import Final
 from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt, Study, SweepAttempt
 from splitbrain.campaigns.sweep.calls import CLIENT, NO_FAULTS, Observed
 from splitbrain.campaigns.sweep.observing import passivity
+from splitbrain.campaigns.sweep.observing.random_names import rename
 from splitbrain.campaigns.sweep.observing.snapshot import FAILED, difference, objection_remark
 from splitbrain.campaigns.sweep.observing.traffic import Habits
 from splitbrain.campaigns.sweep.planning import decisions, gaps, timers
@@ -44,6 +46,10 @@ class _BadSnapshotError(Exception):
 
 class _TracerError(Exception):
     """The test passes only without the tracers. The argument describes its failure."""
+
+
+class _RandomNamesError(Exception):
+    """The recordings must be repeated, because the proxy now masks further parts of names."""
 
 
 class _Checkpoint:
@@ -162,6 +168,26 @@ class HabitRecorder:
         self._trials.first_calls = FirstCalls(_tested_calls(first), self._habits.idle)
         if self._may_try_snapshot and not first.is_from_snapshot:
             self._consider_snapshot(first)
+        while True:
+            try:
+                return (yield from self._record_others(first))
+            except _RandomNamesError:
+                self._rename(first)
+
+    def _check_names(self) -> None:
+        if self._trials.learn_random_names():
+            raise _RandomNamesError
+
+    def _rename(self, first: SweepAttempt) -> None:
+        """The first attempt is not repeated, because only it can show that state has leaked."""
+        names = self._habits.random_names
+        if first.saved_start is not None:
+            rename(first.saved_start.calls, names)
+        for call in rename(first.traffic.all_calls, names):
+            if call.is_idle:
+                self._habits.idle.learn(call)
+
+    def _record_others(self, first: SweepAttempt) -> Attempts[bool]:
         if self._needs_control(first) and not (yield from self._make_control(first)):
             return False
         if self._trailing_writes(first):
@@ -174,6 +200,7 @@ class HabitRecorder:
             if recording is None:
                 return False
             recordings.append(recording)
+        self._check_names()
         self._mark_idle(first.traffic.all_calls)
         first_starts: list[SweepAttempt] | None = recordings
         if self._has_used_snapshot:
@@ -268,6 +295,7 @@ class HabitRecorder:
                 if tried is None:
                     return None
                 first_starts.append(tried.attempt)
+            self._check_names()
             earlier = [attempt.traffic.calls for attempt in (first, *first_starts)]
             if objection := difference(earlier, later):
                 raise _BadSnapshotError(objection)

@@ -26,6 +26,7 @@ from splitbrain.campaigns.sweep.attempts.trace import AttemptTrace
 from splitbrain.campaigns.sweep.calls import CLIENT, NO_FAULTS, AttemptSchedule, Observed
 from splitbrain.campaigns.sweep.observing import passivity
 from splitbrain.campaigns.sweep.observing.exclusions import Exclusions
+from splitbrain.campaigns.sweep.observing.random_names import NameComparison
 from splitbrain.campaigns.sweep.observing.snapshot import objection_remark
 from splitbrain.campaigns.sweep.observing.traffic import Habits
 from splitbrain.campaigns.sweep.planning import decisions, gaps
@@ -122,6 +123,7 @@ class SweepTrials:
         self.outcomes: list[AttemptOutcome] = []
         self.dismissals = Dismissals(settings.dismiss)
         self._deferred = DeferredCalls()
+        self._names = NameComparison(only)
         self._deadline_s = time.monotonic() + 60 * settings.minutes
 
     @property
@@ -186,7 +188,11 @@ class SweepTrials:
         is_first_try = bool(request.schedule.steps) and not request.is_repetition
         if is_first_try and tried.result == "passed" and self.has_new_test_bypass(tried.trace):
             tried = yield request._replace(purpose="retry")
+        names = self.habits.random_names
         self.collect(tried.trace)
+        if self.habits.random_names != names and tried.result in ("passed", "missed"):
+            tried = yield request  # its calls now have other names and numbers
+            self.collect(tried.trace)
         if request.study is None or self.first_calls is None:
             self.longest_s = max(self.longest_s, tried.trace.test_s)
         return tried
@@ -203,8 +209,25 @@ class SweepTrials:
             for bypass in bypasses
         )
 
+    def learn_random_names(self) -> bool:
+        """Compare the names of the calls so far, and return whether the proxy must mask more."""
+        names = self._names.random_names()
+        is_new = names.patterns != self.habits.random_names.patterns
+        if is_new:
+            self.habits.random_names = names
+        if names.patterns:
+            for schedule in self.plan.withdraw_renamed(self.habits.random_names):
+                if schedule not in self.undecided:
+                    self.plan.put_back(schedule)
+        return is_new
+
     def collect(self, trace: AttemptTrace) -> None:
         """Collect what every attempt shows."""
+        has_old_names = False
+        if not trace.schedule.control:
+            self._names.add(trace.schedule, trace.all_calls)
+            if trace.schedule != NO_FAULTS:  # the recordings are compared together
+                has_old_names = self.learn_random_names()
         ledger = self.plan.ledger
         if trace.result == "passed":
             self.keep_outcome(trace)
@@ -221,7 +244,7 @@ class SweepTrials:
         if trace.is_parallel:  # a copy has applied its own exclusions
             for name in {call.name for call in trace.all_calls if call.is_excluded}:
                 self.habits.exclusions.includes(name)  # marks the pattern as used
-        if trace.result == "missed" and self.only is None:
+        if trace.result == "missed" and self.only is None and not has_old_names:
             self.plan.account(trace.schedule, trace.all_calls, is_parallel=trace.is_parallel)
 
     def decide(
