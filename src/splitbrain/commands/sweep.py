@@ -29,7 +29,7 @@ _COMPOSE_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-
 _NOT_REPEATED = (
     *("attempt", "as_json", "junit", "minutes", "preload", "startup"),
     *("depth", "jobs", "dry_run", "snapshot"),
-    *("controls", "compare", "double"),
+    *("controls", "compare", "double", "show_values"),
 )
 _SETTINGS = (
     (
@@ -175,7 +175,14 @@ def _only_check(
             *("--protect", "--setup", "--role", "--passive", "--preload", "--snapshot"),
         ),
         "Search": (*(flag for flag, *_ in _SETTINGS), "--exclude", "--startup", "--dry-run"),
-        "Leads and controls": ("--compare", "--double", "--dismiss", "--controls", "--fail-on"),
+        "Leads and controls": (
+            "--compare",
+            "--double",
+            "--dismiss",
+            "--show-values",
+            "--controls",
+            "--fail-on",
+        ),
         "Output": ("--junit", "--results-dir", "--json"),
     },
     exit_codes={
@@ -293,6 +300,12 @@ def _only_check(
     "'jobs.attempts'. The only wildcard is *. Repeatable.",
 )
 @click.option(
+    "--show-values",
+    is_flag=True,
+    default=None,
+    help="Show all values in leads, including those that may be private. The report then has them.",
+)
+@click.option(
     "--controls/--no-controls",
     default=None,
     help="Whether a passing sweep causes real damage, to show what the check notices. Default: yes.",
@@ -301,8 +314,8 @@ def _only_check(
     "--fail-on",
     multiple=True,
     metavar="NAMES",
-    help="Comma-separated doubts that fail the sweep: leads, and blind-check for a check that "
-    "notices no damage. Default: none.",
+    help="Comma-separated doubts that fail the sweep: leads, blind-check for a check that "
+    "notices no damage, and double for a check that fails after a double submission. Default: none.",
 )
 @click.option(
     "--attempt",
@@ -407,8 +420,9 @@ def _without_check(given: dict[str, Any]) -> dict[str, Any]:
     """Add the defaults of a first sweep, which should end within minutes."""
     if given.get("compare") is False:
         raise RequestError("--no-compare requires --check, or else nothing would be tested")
-    if any("blind-check" in names for names in given["fail_on"]):
-        raise RequestError("--fail-on blind-check requires --check")
+    for doubt in ("blind-check", "double"):
+        if any(doubt in names for names in given["fail_on"]):
+            raise RequestError(f"--fail-on {doubt} requires --check")
     return {"depth": "writes", "double": True, **given}
 
 

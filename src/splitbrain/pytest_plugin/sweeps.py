@@ -222,6 +222,7 @@ class SweptTest:
             display=self._display,
             is_dry_run=item.config.getoption("--splitbrain-dry-run"),
             neighbors=_neighbors(item.config),
+            check_language="pytest",
             overdue_type=Overdue,
         )
         return self._sweeper

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -26,8 +27,21 @@ _SIGNATURE_MAX: Final = 50
 
 
 class Baseline(NamedTuple):
-    number: int
+    """An attempt without faults. One with two submissions in a row has no number."""
+
+    number: int | None
     calls: Sequence[StoredCall]
+
+
+def serial_baseline_of(
+    record: SweepRecord, directory: Path, run: str, read: Reader = read_run
+) -> Baseline | None:
+    """Return the attempt with two submissions in a row, if ``run`` is a lead's double submission."""
+    for lead in (each for first in record.leads for each in (first, *first.stages)):
+        if lead.run == run and lead.baseline:
+            with suppress(*UNREADABLE):
+                return Baseline(None, calls_of(read(directory / lead.baseline)))
+    return None
 
 
 def baseline_of(

@@ -7,7 +7,7 @@ store/sweep/<time>/
     copies/<n>/    the logs of a parallel copy of the application
     runs/<n>/      attempt n, as a run directory
     controls/<n>/  the same for an attempt that tests the check, or races an action with itself
-    check.sh       a check to start from, if the sweep has none
+    check*         the starter checks of the leads: check.sh, check_2.sh, or check_state.py for pytest
 """
 
 from __future__ import annotations
@@ -131,6 +131,22 @@ class ControlRecord(msgspec.Struct, frozen=True, kw_only=True):
     run: _RunPath = ""
 
 
+class StateRow(msgspec.Struct, frozen=True, kw_only=True):
+    """A field or a number of rows in a lead. A private value is replaced, as by ``<12 characters>``.
+
+    Attributes:
+        subject: such as ``db:carts.status where id=1``.
+        before: its value before the action, or ``-`` if it did not exist.
+        actual: its value after the lead's attempt.
+        expected: its value after the same attempt without faults, or after two actions in a row.
+    """
+
+    subject: str
+    before: str
+    actual: str
+    expected: str
+
+
 class Lead(msgspec.Struct, frozen=True, kw_only=True):
     """A state that the test has accepted, although no attempt without faults leaves it.
 
@@ -145,6 +161,11 @@ class Lead(msgspec.Struct, frozen=True, kw_only=True):
         run: the directory of the simplest one, relative to the sweep's.
         repeat_command: the command that repeats it.
         stages: for a ``partial`` effect, the other ones, of which more is missing.
+        rows: the state beside the expected one.
+        is_repeated: false if the sweep has ended before it could repeat the attempt.
+        baseline: for a double submission, the directory of an attempt with two in a row.
+        check: the text of a starter check, which has passed without faults and failed here.
+        check_usage: how to add that to the test, or else why none could be derived.
     """
 
     harm: Harm
@@ -156,6 +177,16 @@ class Lead(msgspec.Struct, frozen=True, kw_only=True):
     run: _RunPath = ""
     repeat_command: str = ""
     stages: tuple[Lead, ...] = ()
+    rows: tuple[StateRow, ...] = ()
+    is_repeated: bool = True
+    baseline: _RunPath = ""
+    check: str = ""
+    check_usage: str = ""
+
+    @property
+    def headings(self) -> tuple[str, str, str]:
+        """Those of the columns of ``rows``."""
+        return "before", "now", "if complete" if self.harm == "partial" else "should be"
 
 
 def blind_check_warning(controls: Sequence[ControlRecord]) -> str:

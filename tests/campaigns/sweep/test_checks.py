@@ -15,6 +15,25 @@ from tests.campaigns.sweep.test_sweeps import execute, require
 
 pytestmark = pytest.mark.processes
 DUPLICATE = "`orders` in cache gained 2 entries instead of 1"
+RETRY = ("--nemesis=lost-reply", "--no-double")
+STARTERS = {
+    "postgres": (
+        ["psql"],
+        ("--nemesis=none", "--double"),
+        ("db:accounts.body.cents where id=1", "25000", "24000", "23000"),
+    ),
+    "mysql": (
+        ["mariadbd", "mysql"],
+        RETRY,
+        ("db:app.accounts.cents where id=1", "25000", "23000", "24000"),
+    ),
+    "redis": (
+        ["redis-server"],
+        RETRY,
+        ('new entries of db:order:? with field="status", value="new"', "0", "2", "1"),
+    ),
+}
+"""The programs that each case of ``stores.py`` requires, its flags, and a row of its lead."""
 
 
 @pytest.mark.skipif(
@@ -49,6 +68,9 @@ def test_a_verdict_states_what_the_check_notices_and_what_it_overlooked(tmp_path
         in (tmp_path / "summary.md").read_text()
     )
 
+    assert re.search(r"cache:visits in a new entry +- +.1. +.2.", texts["lost_update"])
+    assert "def check_state(sweep, outcome):" in texts["overlooks_a_duplicate"]
+
     repeat = re.search("repeat: (.*)", texts["lost_update"])[1]
     summary = execute(tmp_path, *shlex.split(repeat)).stdout
     assert "splitbrain: checks.py::test_lost_update: 1 lead, such as: `visits`" in summary
@@ -73,3 +95,35 @@ def test_a_sweep_without_a_check_is_unknown_and_lists_its_leads(tool, bug, leads
     assert texts == leads * ["bank executed `POST /order` 2 times instead of 1"]
     page = Path(tool.directory, result["run"], "report.html").read_text()
     assert ('id="leads"' in page) == bool(leads)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("case", STARTERS)
+def test_a_starter_check_fails_at_its_lead_and_passes_once_the_bug_is_fixed(tool, case):
+    programs, flags, row = STARTERS[case]
+    if missing := [name for name in programs if not find_program(name)]:
+        pytest.skip(f"requires {', '.join(missing)}")
+    shutil.copy(Path(__file__).with_name("stores.py"), tool.directory)
+    command = [
+        "sweep",
+        "--load=stores.py",
+        f"--system={case}-app",
+        "--quiet-s=0.2",
+        "--recovery-s=0.3",
+    ]
+    action = f"--act={shlex.quote(sys.executable)} stores.py {case} {{db}}"
+    result = json.loads(tool.call(*command, *flags, f"{action} wrong", "--json").stdout)
+    (lead,) = result["sweep"]["leads"]
+    assert row in [tuple(each.values()) for each in lead["rows"]], lead
+    stored = Path(tool.directory, result["run"])
+    assert not any(
+        b"ann@example" in path.read_bytes() for path in stored.rglob("*") if path.is_file()
+    )
+    assert ("two in a row</th>" in (stored / "report.html").read_text()) == (
+        "--double" in flags
+    )
+    check = shlex.split(lead["check_usage"].removeprefix("add "))
+    assert tool.call(*shlex.split(lead["repeat_command"])[1:], *check).returncode == 1
+    fixed = tool.call(*command, *flags, "--depth=writes", f"{action} right", *check)
+    assert fixed.returncode == 0, fixed.stdout
+    assert "lead 1" not in fixed.stdout

@@ -2,13 +2,14 @@
 
 import contextlib
 import dataclasses
+import json
+import pickle
 import random
-import shutil
 import sqlite3
 import subprocess
 import sys
+import uuid
 from collections import Counter
-from pathlib import Path
 
 import pytest
 
@@ -19,7 +20,7 @@ from splitbrain.campaigns.sweep.planning.verdict import Finished
 from splitbrain.campaigns.sweep.states.changes import StateChange
 from splitbrain.campaigns.sweep.states.leads import AttemptOutcome, StateComparison
 from splitbrain.campaigns.sweep.states.reading import ApplicationState, change_between
-from splitbrain.campaigns.sweep.states.starter import starter_check
+from splitbrain.campaigns.sweep.states.side_by_side import SideBySide
 from splitbrain.campaigns.sweep.states.tables import TableName, TableRows
 from splitbrain.campaigns.sweep.states.variation import Dismissals
 from splitbrain.results.sweeps import AttemptRecord
@@ -35,7 +36,9 @@ def outcome(schedule, change, *, ok=True, **keywords):
 def tables(data):
     return {
         TableName("db", name, "row"): TableRows(
-            Counter(tuple(row.items()) for row in rows), frozenset({"id"})
+            Counter(tuple(row.items()) for row in rows),
+            key=("id",) if any("id" in row for row in rows) else (),
+            generated=frozenset({"id"}),
         )
         for name, rows in data.items()
     }
@@ -93,8 +96,8 @@ def test_a_lead_names_the_difference_and_its_harm():
         ("duplicate", "`stock.left` in db changed by -2 instead of -1")
     ]
     assert leads(0, stock=0, status="new") == [
-        ("lost", "`stock.left` in db did not change"),
-        ("wrong", "`orders.status` in db has another value"),
+        ("lost", "`stock.left` in db stayed 10 instead of becoming 9"),
+        ("wrong", '`orders.status` in db is "new" instead of "paid"'),
     ]
     assert leads(0, ok=False, charges=0) == [
         ("partial", "`ledger` in db gained 0 rows instead of 1")
@@ -122,6 +125,118 @@ def test_an_attempt_is_compared_only_with_those_in_which_as_many_actions_failed(
 
     assert compared(True, True) == (1, 0)
     assert compared(True, False) == (0, 1)
+
+
+def change_of(before, after):
+    change = StateChange()
+    change.add_tables(tables(before), tables(after))
+    return change
+
+
+def compare(recordings, change, *, ok=True):
+    outcomes = [outcome(NO_FAULTS, each) for each in recordings]
+    comparison = StateComparison(outcomes, Dismissals(()))
+    return comparison, comparison.deviation(outcome(FAULT, change, ok=ok))
+
+
+def rows_of(recordings, change, *, shows_all=False):
+    comparison, deviation = compare(recordings, change)
+    rows = SideBySide(comparison.variation, shows_all=shows_all).rows(deviation)
+    return [(row.subject, row.before, row.actual, row.expected) for row in rows]
+
+
+NOISES = {
+    "uuid": lambda generator: str(uuid.UUID(int=generator.getrandbits(128))),
+    "letters": lambda generator: "".join(generator.choices("abcdefghijklmnop", k=12)),
+    "time": lambda generator: 1_800_000_000 + 1e6 * generator.random(),
+}
+ENCODINGS = {
+    "columns": lambda cents, noise: {"cents": cents, "stamp": noise},
+    "json": lambda cents, noise: {"body": json.dumps({"a": [{"cents": cents, "at": noise}]})},
+    "text": lambda cents, noise: {"body": f"{noise} has {cents} since {noise}"},
+    "csv": lambda cents, noise: {"body": f"{noise},{cents},{noise}"},
+    "path": lambda cents, noise: {"body": f"accounts/{cents}/{noise}.bin"},
+}
+
+
+@pytest.mark.parametrize("has_key", [True, False])
+@pytest.mark.parametrize("encoding", ENCODINGS)
+def test_balances_are_compared_exactly_beside_any_varying_value(encoding, has_key):
+    """The oracle compares the balances, from which the rows are generated."""
+    for seed in range(40):
+        generator = random.Random(seed)
+        noise = NOISES[generator.choice(list(NOISES))]
+        start = {number: generator.choice([25000, 31000]) for number in range(4)}
+
+        def mutated(balances, generator=generator):
+            balances = dict(balances)
+            for number in generator.sample(range(6), generator.randint(1, 2)):
+                balances[number] = balances.get(number, 20000) + generator.choice([-1000, 500])
+                if generator.random() < 0.2:
+                    del balances[number]
+            return balances
+
+        def attempt(balances, generator=generator, noise=noise, start=start):
+            def row(number, cents):
+                identity = {"id": number} if has_key else {}
+                fields = ENCODINGS[encoding](cents, noise(generator))
+                return {**identity, "owner": "abcdef"[number], **fields}
+
+            before = {number: row(number, cents) for number, cents in start.items()}
+            after = [
+                before[number] if start.get(number) == cents else row(number, cents)
+                for number, cents in balances.items()
+            ]
+            generator.shuffle(after)
+            return change_of({"accounts": list(before.values())}, {"accounts": after})
+
+        complete = mutated(start)
+        recordings = [attempt(complete) for _ in range(3)]
+        for balances in (complete, start, mutated(complete), mutated(start)):
+            for ok in (True, False):
+                is_legitimate = balances == complete or (balances == start and not ok)
+                _, deviation = compare(recordings, attempt(balances), ok=ok)
+                assert (deviation is None) == is_legitimate, (
+                    seed,
+                    start,
+                    complete,
+                    balances,
+                    ok,
+                )
+
+
+def test_rows_are_matched_by_their_keys_and_private_values_are_hidden():
+    def users(first="open", second="open", password="old", owner="Ann"):
+        rows = [{"id": 1, "status": first, "password": password, "owner": owner}]
+        return {"users": [*rows, {"id": 2, "status": second, "password": "x", "owner": "Bob"}]}
+
+    once = [change_of(users(), users("paid", password="hunter", owner="Anne"))] * 2
+    assert sorted(rows_of(once, change_of(users(), users(second="paid")))) == [
+        ("db:users.owner where id=1", "<3 characters>", "unchanged", "<4 characters>"),
+        ("db:users.password where id=1", "<3 characters>", "unchanged", "<6 characters>"),
+        ("db:users.status where id=1", '"open"', '"open"', '"paid"'),
+        ("db:users.status where id=2", '"open"', '"paid"', '"open"'),
+    ]
+    shown = rows_of(once, change_of(users(), users()), shows_all=True)
+    assert ("db:users.password where id=1", '"old"', '"old"', '"hunter"') in shown
+
+
+def test_a_second_copy_is_a_duplicate_even_if_the_table_usually_keeps_its_size():
+    old, new = {"id": 1, "alarm": "old"}, {"id": 2, "alarm": "new"}
+    once = [change_of({"alarms": [old]}, {"alarms": [new]})] * 2
+    for rows in ([new, {**new, "id": 3}], [old, {**old, "id": 3}, new]):
+        _, deviation = compare(once, change_of({"alarms": [old]}, {"alarms": rows}))
+        assert deviation.differences[0].harm == "duplicate"
+
+
+def test_a_varying_pickle_is_compared_loosely_and_a_stable_one_exactly():
+    def stored(*value):
+        return change_of({}, {"jobs": [{"data": pickle.dumps(value)}]})
+
+    comparison, deviation = compare([stored(5, "a"), stored(5, "b")], stored(6, "c"))
+    (field,) = comparison.variation.varying(TableName("db", "jobs", "row"))
+    assert (deviation, field.path, field.is_loose) == (None, ("data",), True)
+    assert compare([stored(5), stored(5)], stored(6))[1] is not None
 
 
 def files_change(before, after):
@@ -153,7 +268,8 @@ def test_a_file_that_has_moved_without_its_record_is_partial():
         FAULT, files_change(before, {"blobs/3c4d": b"text", "index": b"old"}), ok=False
     )
     ((deviation,),) = StateComparison([once, moved], Dismissals(())).leads()
-    assert (deviation.differences[0].harm, deviation.applied) == ("partial", ["blobs/?"])
+    assert deviation.differences[0].harm == "partial"
+    assert [each.table.name for each in deviation.applied] == ["blobs/?"]
 
 
 def test_a_deletion_that_stops_halfway_is_partial_and_a_clock_is_ignored():
@@ -186,27 +302,14 @@ def test_sqlite_is_read_with_its_log_and_keeps_the_locks_of_the_test(tmp_path):
     assert b"database is locked" in other.stderr
     ((name, table),) = change.tables.items()
     assert name.name.endswith('/a"b')
-    assert (sum(table.rows.values()), table.new_ids) == (1, {1})
+    assert (table.growth, table.new_ids) == (1, {1})
 
 
-@pytest.mark.skipif(not shutil.which("awk"), reason="awk is not installed")
-@pytest.mark.parametrize(
-    ("orders", "charges", "act", "code"),
-    [
-        (1, 1, "ok", 0),
-        (0, 0, "unknown", 0),
-        (0, 0, "ok", 1),
-        (1, 2, "ok", 1),
-        (1, 0, "unknown", 1),
-    ],
-)
-def test_the_starter_check_accepts_only_the_legitimate_states(
-    tmp_path, orders, charges, act, code
-):
-    once = files_change({}, {"orders": b"1\n", "charges": b"1\n"})
-    comparison = StateComparison([outcome(NO_FAULTS, once)], Dismissals(()))
-    script, arguments = starter_check(comparison, ())
-    Path(tmp_path, "orders").write_text("1\n" * orders)
-    Path(tmp_path, "charges").write_text("1\n" * charges)
-    argv = ["env", f"SPLITBRAIN_ACT={act}", "sh", "-c", script, "sh", tmp_path]
-    assert (arguments, subprocess.run(argv, check=False).returncode) == (["{web.data}"], code)
+def test_names_that_differ_in_each_recording_are_one_table():
+    def uploaded(*names):
+        return files_change({}, {f"uploads/{name}.txt": b"text" for name in names})
+
+    recordings = [uploaded("banana"), uploaded("cherry")]
+    assert compare(recordings, uploaded("orange"))[1] is None
+    worst = compare(recordings, uploaded("orange", "papaya"))[1].differences[0]
+    assert (worst.harm, worst.table.name) == ("duplicate", "uploads/?.txt")

@@ -13,13 +13,12 @@ from functools import partial
 from typing import Final
 
 from splitbrain.campaigns.sweep.attempts.handle import Sweep
+from splitbrain.campaigns.sweep.attempts.observer import DOUBLE_OUTCOME, OUTCOME, outcomes_text
 from splitbrain.errors import CannotError, RequestError
 from splitbrain.substrates.tools import procfs
 from splitbrain.substrates.tools.child import describe_exit
 from splitbrain.systems.stack.templates import expand, placeholders, words_of
 
-OUTCOME: Final = "SPLITBRAIN_ACT"
-"""The variable that gives the check the outcome of each action, such as ``ok`` or ``ok,unknown``."""
 _TIMEOUT_S: Final = 120.0
 _OUTPUT_LINES: Final = 5
 _OUTPUT_BYTES: Final = 4096
@@ -59,9 +58,8 @@ class CommandTest:
         sweep._attempt.faults.client = self
         actions = [partial(self._act, sweep, words, environment) for words in self._actions]
         outcomes = [sweep.act(*actions)] if self.has_one_action else sweep.race(*actions)
-        environment[OUTCOME] = ",".join(
-            "ok" if outcome.ok else "unknown" for outcome in outcomes
-        )
+        environment[OUTCOME] = outcomes_text([outcome.ok for outcome in outcomes])
+        environment[DOUBLE_OUTCOME] = outcomes_text(outcomes[0].double)
 
         def check() -> None:
             if not self._check:  # only wait until the application is quiet

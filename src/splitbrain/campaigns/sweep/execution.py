@@ -53,6 +53,7 @@ from splitbrain.campaigns.sweep.searching.time_limit import (
 )
 from splitbrain.campaigns.sweep.searching.trials import SweepTrials, Tried
 from splitbrain.campaigns.sweep.settings import LEADS, SweepSettings
+from splitbrain.campaigns.sweep.states.starter import Language
 from splitbrain.env.removal import remove_directory
 from splitbrain.env.signals import Signals
 from splitbrain.results.baselines import missing_writes_text
@@ -107,6 +108,7 @@ class Sweeper:
         is_dry_run: whether to stop after the recordings.
         kills_client: whether the test's actions are processes, which faults may kill and pause.
         has_check: whether the test has a check at all.
+        check_language: that of the starter checks.
         overdue_type: the class of the exception that interrupts the test at the time limit.
 
     Attributes:
@@ -129,6 +131,7 @@ class Sweeper:
         neighbors: Neighbors = Neighbors(),  # noqa: B008 - immutable
         kills_client: bool = False,
         has_check: bool = True,
+        check_language: Language = "shell",
         overdue_type: type[SweepOverdue] = SweepOverdue,
     ) -> None:
         self._application = application
@@ -152,7 +155,7 @@ class Sweeper:
         self._records = SweepRecords(record, trials.plan)
         self._meter = Meter(settings)
         self._jobs = Jobs(trials, self._records, self._meter, copy_command, neighbors)
-        self._search = SweepSearch(trials)
+        self._search = SweepSearch(trials, check_language)
         self._executor = Executor(application, settings, only or NO_FAULTS)
         self._steps = self._all_steps()
         self._next: NextAttempt | None = None
@@ -304,6 +307,7 @@ class Sweeper:
         tried = self._complete_attempt()
         while not self._trials.has_escape:
             if self._is_batch:
+                self._job = None  # while this process waits for the copies
                 self._job = self._jobs.take()
                 if self._job is not None:
                     self._next = self._job.request
@@ -521,7 +525,7 @@ class Sweeper:
                 self.record, self.directory, shown.record.number
             )
         if self.directory is not None and not self._is_dry_run:
-            report_states(trials, self.directory, self._repeat)
+            report_states(trials, self._search.examiner, self.directory, self._repeat)
         if starts := findings.failed_starts:
             findings.leads[:0] = [start.record(self._repeat) for start in starts]
             if LEADS in trials.settings.fail_on:

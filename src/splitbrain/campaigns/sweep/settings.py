@@ -25,7 +25,7 @@ READY_S: Final = 60.0
 LONG_START: Final = 10
 """A start that involves work, such as a migration, may take this many times ``ready_s``."""
 MORE_TIME: Final = "If it is only slow, raise the sweep's setting ready_s (--ready-s)"
-BLIND_CHECK, LEADS = FAIL_ON = ("blind-check", "leads")
+BLIND_CHECK, LEADS, DOUBLE = FAIL_ON = ("blind-check", "leads", "double")
 """The doubts that the setting ``fail_on`` can turn into failures."""
 _JOBS_MAX: Final = 256
 _DURATION_UNITS: Final[Mapping[str, Unit]] = {
@@ -59,6 +59,7 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
     compare: bool = True
     double: bool = False
     dismiss: tuple[str, ...] = ()
+    show_values: bool = False
     fail_on: tuple[str, ...] = ()
 
     @classmethod
@@ -95,6 +96,8 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
                 raise RequestError(f"invalid value {value!r} for {name}: expected {expected}")
             else:
                 values[name] = value
+        if DOUBLE in values.get("fail_on", ()):
+            values.setdefault("double", True)
         settings = cls(**values)
         settings._reject_conflicts()
         return settings
@@ -104,6 +107,8 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
             raise RequestError(
                 f"fail_on has {BLIND_CHECK}, which requires the setting controls"
             )
+        if DOUBLE in self.fail_on and not self.double:
+            raise RequestError(f"fail_on has {DOUBLE}, which requires the setting double")
         if not self.compare and (self.double or self.dismiss or LEADS in self.fail_on):
             raise RequestError(
                 f"double, dismiss and fail_on={LEADS} require the setting compare, which is off"
@@ -188,7 +193,7 @@ def _expectation(name: str, value: object) -> str:
     """Return what the value should have been, or "" if it is valid."""
     if name == "depth":
         return "" if value in DEPTHS else "writes, calls or full"
-    if name in ("startup", "preload", "snapshot", "controls", "compare", "double"):
+    if isinstance(getattr(SweepSettings(), name), bool):
         return "" if isinstance(value, bool) else "True or False"
     is_count = type(value) is int and value >= 1
     return "" if is_count else "an integer of at least 1"

@@ -22,7 +22,13 @@ from splitbrain.results.attempt_calls import (
     is_startup_struck,
 )
 from splitbrain.results.attempts import call_evidence
-from splitbrain.results.baselines import UNREADABLE, Baseline, Reader, baseline_of
+from splitbrain.results.baselines import (
+    UNREADABLE,
+    Baseline,
+    Reader,
+    baseline_of,
+    serial_baseline_of,
+)
 from splitbrain.results.report.template import page_assets, resource, templates_of
 from splitbrain.results.runs import StoredRun, is_at_work, read_run, write_bytes
 from splitbrain.results.stored_result import StoredResult
@@ -140,10 +146,11 @@ def _attempt_context(
     calls = calls_of(run)
     baseline: Baseline | None = None
     is_control = run.path.resolve().parent.name == "controls"
-    if record is not None and (
-        is_control or not _is_passed_recording(record, run.path.resolve().name)
-    ):
-        baseline = baseline_of(record, sweep, calls, read)
+    name = run.path.resolve().name
+    if record is not None and is_control:
+        baseline = serial_baseline_of(record, sweep, f"controls/{name}", read)
+    if record is not None and (is_control or not _is_passed_recording(record, name)):
+        baseline = baseline or baseline_of(record, sweep, calls, read)
     comparison = compare(calls, baseline.calls) if baseline else AttemptComparison()
     logs = [
         (node, [shorten(line, _LOG_LINE_MAX) for line in lines])

@@ -41,7 +41,16 @@ from splitbrain.campaigns.sweep.observing.triggers import Triggers
 from splitbrain.campaigns.sweep.observing.views import look_up_catalog
 from splitbrain.campaigns.sweep.planning.failed_starts import FailedStart
 from splitbrain.campaigns.sweep.settings import PATIENCE, READY_S, SweepSettings
-from splitbrain.checkers.runs.attempts import CHECK, EXITED, HUNG, MISSED, UNHEALTHY, UNPREPARED
+from splitbrain.campaigns.sweep.states.tables import Command
+from splitbrain.checkers.runs.attempts import (
+    ACT,
+    CHECK,
+    EXITED,
+    HUNG,
+    MISSED,
+    UNHEALTHY,
+    UNPREPARED,
+)
 from splitbrain.checkers.runs.node_crash import last_relevant_line
 from splitbrain.env.tasks import end_tasks, start_task
 from splitbrain.errors import CannotError
@@ -80,6 +89,7 @@ class NextAttempt(NamedTuple):
         extended: the services whose startup continues for some seconds after they are ready.
         is_traced: if false, the tracers are used only until the last fault at a file has struck.
         uses_ptrace: if false, they use only seccomp, and observe connections but no files.
+        commands: examine the final state, for a starter check.
     """
 
     schedule: AttemptSchedule
@@ -89,6 +99,7 @@ class NextAttempt(NamedTuple):
     extended: frozenset[str] = frozenset()
     is_traced: bool = True
     uses_ptrace: bool = True
+    commands: Sequence[Command] = ()
 
     @property
     def allows_snapshot(self) -> bool:
@@ -262,6 +273,11 @@ class SweepAttempt:
         """Whether a tracer may have affected the attempt."""
         has_tracer = self.application.has_tracer() or self.action_traffic.has_tracer
         return self._request.is_traced and has_tracer
+
+    @property
+    def acknowledged(self) -> tuple[bool, ...]:
+        """Whether each action has returned, in the order in which they ended."""
+        return tuple(op.type == "ok" for op in self.ops if op.f == ACT and op.type != "invoke")
 
     def _choose_tracing(self) -> None:
         """Restarting the servers is worthwhile only for a test that fails without any fault."""
@@ -615,6 +631,7 @@ class SweepAttempt:
             await self._disarm()  # the programs keep running for the teardown of fixtures
         if self._lost is None:
             await self.observer.end_test()
+            await self.observer.run(self._request.commands, self.acknowledged)
         if self._study and self._habits.lookup is None and failure is None:
             self._habits.lookup = await asyncio.to_thread(
                 look_up_catalog, self.application, self.traffic.all_calls

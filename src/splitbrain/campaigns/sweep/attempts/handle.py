@@ -15,7 +15,7 @@ import traceback
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, TypeVar
 
@@ -39,11 +39,14 @@ class Outcome:
             effect.
         value: what it returned.
         error: what it raised.
+        double: in a double submission, whether each of the two returned. The other attributes then
+            describe one that did, if there is one.
     """
 
     ok: bool
     value: Any = field(default=None, repr=False)
     error: BaseException | None = field(default=None, repr=False)
+    double: tuple[bool, ...] = field(default=(), repr=False)
 
     def __bool__(self) -> bool:
         return self.ok
@@ -140,7 +143,8 @@ class Sweep:
         attempt = self._attempt
         attempt.actions.append(False)
         if attempt.schedule.control == Control("double", len(attempt.actions)):
-            return max(self._race([action, action]), key=bool)
+            both = self._race([action, action])
+            return replace(max(both, key=bool), double=tuple(map(bool, both)))
         self._loop.run(attempt.begin_action())
         outcome = self._perform(action, "")
         self._loop.run(attempt.end_action())

@@ -3,7 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import os
+import signal
+import subprocess
 import time
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
@@ -15,7 +20,15 @@ from splitbrain.campaigns.sweep.states.reading import (
     change_between,
     read_state,
 )
+from splitbrain.campaigns.sweep.states.tables import Command
+from splitbrain.errors import RequestError
 
+OUTCOME: Final = "SPLITBRAIN_ACT"
+"""The variable that gives a check the outcome of each action, such as ``ok`` or ``ok,unknown``."""
+DOUBLE_OUTCOME: Final = "SPLITBRAIN_DOUBLE"
+"""The same for the two halves of a double submission. It is empty in other attempts."""
+_COMMAND_TIMEOUT_S: Final = 10
+_CANNOT_RUN: Final = 126
 _QUEUES_MAX: Final = 100
 """Names that differ in each attempt must not accumulate."""
 
@@ -26,6 +39,7 @@ class StateObserver:
     Attributes:
         idle: what has changed while the application was watched before the test, if it was.
         change: what has changed since the first action, once the test has ended.
+        outputs: the exit status and the output of each command that ``run`` was given.
     """
 
     def __init__(
@@ -43,6 +57,7 @@ class StateObserver:
         self._beginning: ApplicationState | None = None
         self.idle: StateChange | None = None
         self.change: StateChange | None = None
+        self.outputs: dict[Command, tuple[int, str]] = {}
 
     async def begin(self) -> None:
         """Begin the idle period or the test."""
@@ -63,6 +78,25 @@ class StateObserver:
             if not (self._schedule.steps or self._schedule.order):
                 self._traffic.habits.first_ended_s.setdefault(self._schedule, time.monotonic())
 
+    async def run(self, commands: Sequence[Command], acknowledged: Sequence[bool]) -> None:
+        """Run commands as if they were the check of a single action."""
+        environment = {
+            **os.environ,
+            OUTCOME: outcomes_text([any(acknowledged)]),
+            DOUBLE_OUTCOME: outcomes_text(acknowledged if len(acknowledged) > 1 else ()),
+        }
+        for command in commands:
+            try:
+                argv = [
+                    word
+                    if isinstance(word, str)
+                    else word.prefix + self._application.value(word.placeholder) + word.suffix
+                    for word in command
+                ]
+                self.outputs[command] = await asyncio.to_thread(_output_of, argv, environment)
+            except (RequestError, OSError, ValueError, subprocess.TimeoutExpired):
+                self.outputs[command] = _CANNOT_RUN, ""
+
     async def _change(self) -> StateChange | None:
         beginning, self._beginning = self._beginning, None
         if beginning is None:
@@ -74,3 +108,25 @@ class StateObserver:
         queues = self._traffic.habits.queues
         queues.update(name for name in named if len(queues) < _QUEUES_MAX)
         return await read_state(self._application, sorted(queues | named))
+
+
+def outcomes_text(acknowledged: Sequence[bool]) -> str:
+    return ",".join("ok" if is_ok else "unknown" for is_ok in acknowledged)
+
+
+def _output_of(argv: Sequence[str], environment: Mapping[str, str]) -> tuple[int, str]:
+    with subprocess.Popen(
+        argv,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.DEVNULL,
+        env=environment,
+        start_new_session=True,
+    ) as process:
+        try:
+            output, _ = process.communicate(timeout=_COMMAND_TIMEOUT_S)
+        except subprocess.TimeoutExpired:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            raise
+    return process.returncode, output.decode(errors="replace").rstrip("\n")

@@ -87,14 +87,14 @@ class AttemptTrace:
 def _outcome_of(attempt: SweepAttempt, finished: Finished) -> AttemptOutcome | None:
     if attempt.observer.change is None:
         return None
-    endings = [op for op in attempt.ops if op.f == ACT and op.type != "invoke"]
     return AttemptOutcome(
         finished=finished,
-        acknowledged=tuple(op.type == "ok" for op in endings),
+        acknowledged=attempt.acknowledged,
         change=attempt.observer.change,
         idle=attempt.observer.idle,
         has_restart=bool(attempt.programs.killed) or any(op.f == EXITED for op in attempt.ops),
         is_serial=all(choice.previous in ("", choice.chosen) for choice in attempt.choices),
+        outputs=attempt.observer.outputs,
     )
 
 

@@ -66,6 +66,7 @@ class FailedStartLead:
             attempts=len({self.schedule, *self.others}),
             run=self.run,
             repeat_command=repeat(self.schedule.texts),
+            check_usage="add --check true, because a program that stays down fails every check",
         )
 
 

@@ -91,9 +91,8 @@ class SweepFindings:
         has_check: false for a command without ``--check``.
         controls: what the check has noticed.
         failed_starts: the programs that have stayed down. They precede the other ``leads`` at the end.
-        confirmed_lead: the schedule of a lead that has recurred.
+        confirmed_lead: the schedule of a lead that has recurred, if ``fail_on`` makes it a failure.
         states: the label and text of the lines on the comparison of states.
-        starter: the lines of a check to start from.
         has_visible_effect: whether the test changes any data that is compared.
         double_orders: in how many orders actions have raced with themselves, or None if none has.
     """
@@ -132,7 +131,6 @@ class SweepFindings:
     failed_starts: list[FailedStartLead] = field(default_factory=list)
     confirmed_lead: AttemptSchedule | None = None
     states: list[tuple[str, str]] = field(default_factory=list)
-    starter: list[str] = field(default_factory=list)
     has_visible_effect: bool = True
     double_orders: int | None = None
 
@@ -197,8 +195,6 @@ def _notices(findings: SweepFindings) -> Iterator[tuple[str, str]]:
     yield from findings.advice
     yield from findings.tracer_lines
     yield from lead_lines(findings.leads)
-    for number, text in enumerate(findings.starter):
-        yield "" if number else "check", text
 
 
 def _doubts_about_pass(
@@ -209,7 +205,7 @@ def _doubts_about_pass(
         if findings.leads:
             yield (
                 "unconfirmed",
-                f"there {_verb(findings.leads)} {leads}, but no repetition showed one",
+                f"there {_verb(findings.leads)} {leads}, but no time was left to repeat one",
             )
         elif not findings.has_visible_effect:
             yield "vacuous", "the test changes no data that splitbrain can compare"
@@ -287,7 +283,9 @@ def _covered(plan: SweepPlan) -> list[CallEntry]:
 
 def _achievement(findings: SweepFindings, plan: SweepPlan) -> str:
     if findings.is_single and findings.double_orders and findings.has_check:
-        return "the test passed without faults; its check does not apply to a double submission"
+        return (
+            "the test passed without faults; a double submission can fail it only with fail_on"
+        )
     claim = "the test passed" if findings.has_check else "no state differed"
     return f"{claim} {_extent(findings, plan)}"
 

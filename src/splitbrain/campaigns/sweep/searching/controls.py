@@ -21,6 +21,7 @@ from splitbrain.campaigns.sweep.calls import (
 )
 from splitbrain.campaigns.sweep.searching.trials import Attempts, SweepOutOfTime, SweepTrials
 from splitbrain.campaigns.sweep.states.leads import StateComparison
+from splitbrain.campaigns.sweep.states.tables import Command
 from splitbrain.campaigns.sweep.states.variation import Dismissals
 from splitbrain.results.sweeps import ControlRecord, ControlResult
 from splitbrain.results.text import plural
@@ -55,7 +56,7 @@ class ControlAttempts:
         ):
             record = None
             for damage, schedule in candidates[:_TRIES]:
-                record = self._judge(damage, (yield from self._make(schedule)))
+                record = self._judge(damage, (yield from self.make(schedule)))
                 if record.result in ("noticed", "missed"):
                     break
             if record is not None:
@@ -123,28 +124,23 @@ class ControlAttempts:
                 self._findings.remarks.append(("skipped", f"{omitted} of a double submission"))
             made = self._findings.double_orders or 0
             for order in orders[:_ORDERS_MAX]:
-                if (yield from self._make(AttemptSchedule(order=order, control=control))):
+                if (yield from self.make(AttemptSchedule(order=order, control=control))):
                     made += 1
             self._findings.double_orders = made
 
     def perform_in_a_row(self, control: Control) -> Attempts[AttemptTrace | None]:
         trace = None
         for _ in range(_IN_A_ROW):
-            trace = yield from self._make(AttemptSchedule(control=control))
+            trace = yield from self.make(AttemptSchedule(control=control))
         return trace
 
-    def repeat(self, schedule: AttemptSchedule) -> Attempts[None]:
-        """Make the attempt of a lead again. A tracer may have caused it, so none is used."""
-        if schedule.control:
-            yield from self._make(schedule)
-        else:
-            yield from self._trials.decide(NextAttempt(schedule, "retry", is_traced=False))
-
-    def _make(self, schedule: AttemptSchedule) -> Attempts[AttemptTrace | None]:
+    def make(
+        self, schedule: AttemptSchedule, commands: Sequence[Command] = ()
+    ) -> Attempts[AttemptTrace | None]:
         """Return None if the attempt could not run."""
         if not self._trials.has_time:
             raise SweepOutOfTime
-        tried = yield NextAttempt(schedule, "sweep")
+        tried = yield NextAttempt(schedule, "sweep", commands=commands)
         if tried is None:
             return None
         self._trials.keep_outcome(tried.trace)

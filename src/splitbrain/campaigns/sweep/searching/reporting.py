@@ -2,54 +2,89 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
 
-from splitbrain.campaigns.sweep.calls import AttemptSchedule, FaultStep
+from splitbrain.campaigns.sweep.calls import AttemptSchedule
+from splitbrain.campaigns.sweep.planning.failed_starts import faults_cause
+from splitbrain.campaigns.sweep.searching.confirming import ExaminedLead, LeadExaminer
 from splitbrain.campaigns.sweep.searching.trials import SweepTrials
 from splitbrain.campaigns.sweep.states.differences import NAME_LENGTH_MAX
-from splitbrain.campaigns.sweep.states.leads import Deviation, StateComparison
-from splitbrain.campaigns.sweep.states.starter import starter_check
-from splitbrain.checkers.runs.attempts import DURING_STARTUP
-from splitbrain.nemesis.triggers.call_points import BEFORE
-from splitbrain.results.attempts import faults_text
+from splitbrain.campaigns.sweep.states.display import field_name, is_hidden
+from splitbrain.campaigns.sweep.states.leads import StateComparison
+from splitbrain.campaigns.sweep.states.side_by_side import SideBySide
+from splitbrain.campaigns.sweep.states.starter import StarterCheck
+from splitbrain.campaigns.sweep.states.tables import TableName
+from splitbrain.campaigns.sweep.states.variation import Variation
 from splitbrain.results.runs import write_bytes
 from splitbrain.results.sweeps import Lead
 from splitbrain.results.text import and_list, plural, shorten_middle
 
 _NAMED_MAX: Final = 3
 _DIFFERENCES_MAX: Final = 20
+_MASKED_FIELDS: Final = (("file", "path"), ("entry", "key"))
+"""The name of the table already shows that these vary."""
 
 
 def report_states(
-    trials: SweepTrials, directory: Path, repeat: Callable[[Sequence[str]], str]
+    trials: SweepTrials,
+    examiner: LeadExaminer,
+    directory: Path,
+    repeat: Callable[[Sequence[str]], str],
 ) -> None:
     """Complete the findings. ``repeat`` returns the command for the texts of a schedule."""
     findings, settings = trials.findings, trials.settings
     if not (settings.compare and trials.has_states) or findings.failure is not None:
         return
     comparison = trials.comparison()
-    groups = comparison.leads()
-    # The verdict describes the first lead, so that must be the confirmed one.
-    groups.sort(
-        key=lambda group: all(
-            each.outcome.schedule != findings.confirmed_lead for each in group
+    examined = examiner.leads(comparison)
+    kept = [lead for lead in examined if lead.recurrence or not lead.is_repeated]
+    # The headline describes the first lead, so that must be the one that fails the test.
+    kept.sort(key=lambda lead: lead.schedule != findings.confirmed_lead)
+    layout = SideBySide(comparison.variation, shows_all=settings.show_values)
+    leads = []
+    checks = 0
+    for lead in kept:
+        record = replace(
+            _lead(lead, repeat), rows=layout.rows(lead.first), baseline=_baseline(trials, lead)
         )
-    )
-    findings.leads = _with_one_partial([_lead(group, repeat) for group in groups])
+        starter = examiner.starters.get(lead.schedule)
+        if isinstance(starter, StarterCheck):
+            checks += 1
+            path = directory / starter.file_name(checks)
+            write_bytes(path, starter.text.encode(errors="surrogateescape"))
+            record = replace(record, check=starter.text, check_usage=starter.usage(str(path)))
+        elif starter:
+            record = replace(record, check_usage=f"none is offered, because {starter}")
+        leads.append(record)
+    findings.leads = _with_one_partial(leads)
     findings.states = list(_remarks(trials, comparison))
-    if not (findings.has_check or findings.is_single):
-        tables = [difference.table for group in groups for difference in group[0].differences]
-        script, arguments = starter_check(comparison, tables)
-        path = directory / "check.sh"
-        write_bytes(path, f"{script}\n".encode(errors="surrogateescape"))
-        command = shlex.quote(" ".join(["sh", shlex.quote(str(path)), *arguments]))
-        findings.starter = [f"to start from this one, add --check {command}"]
-        findings.starter += [f"  {line}" for line in script.splitlines()]
+    kept_schedules = {each.outcome.schedule for lead in kept for each in lead.deviations}
+    if dropped := [lead.first for lead in examined if lead.schedule not in kept_schedules]:
+        names = _names(list(dict.fromkeys(each.differences[0].subject for each in dropped)))
+        run = dropped[0].outcome.finished.directory
+        findings.states.append(
+            ("ignored", f"differences in {names} that did not recur, as in {run}")
+        )
+    values = (
+        text for lead in leads for row in lead.rows for text in (row.actual, row.expected)
+    )
+    if is_hidden(values):
+        findings.states.append(
+            ("hidden", "values that may be private; show_values (--show-values) reveals them")
+        )
+
+
+def _baseline(trials: SweepTrials, lead: ExaminedLead) -> str:
+    if not lead.first.outcome.doubled:
+        return ""
+    in_a_row = AttemptSchedule(control=lead.schedule.control)
+    return next(
+        each.finished.directory for each in trials.outcomes if each.schedule == in_a_row
+    )
 
 
 def _with_one_partial(leads: Sequence[Lead]) -> list[Lead]:
@@ -62,13 +97,13 @@ def _with_one_partial(leads: Sequence[Lead]) -> list[Lead]:
     ]
 
 
-def _lead(group: Sequence[Deviation], repeat: Callable[[Sequence[str]], str]) -> Lead:
-    deviation = group[0]
-    schedule = deviation.outcome.schedule
+def _lead(lead: ExaminedLead, repeat: Callable[[Sequence[str]], str]) -> Lead:
+    deviation, schedule = lead.first, lead.schedule
     worst, *others = deviation.differences
     text = worst.text
     if worst.harm == "partial":
-        text += f", although the failed action changed {_names(deviation.applied, '`')}"
+        changed = list(dict.fromkeys(each.table.name for each in deviation.applied))
+        text += f", although the failed action changed {_names(changed, '`')}"
     elif not any(deviation.outcome.acknowledged):
         text += ", although the action failed"
     return Lead(
@@ -77,29 +112,19 @@ def _lead(group: Sequence[Deviation], repeat: Callable[[Sequence[str]], str]) ->
         text=text,
         cause=_cause(schedule),
         others=tuple(difference.text for difference in others[:_DIFFERENCES_MAX]),
-        attempts=len({each.outcome.schedule for each in group}),
+        attempts=len({each.outcome.schedule for each in lead.deviations}),
         run=deviation.outcome.finished.directory,
         repeat_command=repeat(schedule.texts),
+        is_repeated=lead.is_repeated,
     )
 
 
 def _cause(schedule: AttemptSchedule) -> str:
     if schedule.steps:
-        return f"after {', and then '.join(map(_fault_text, schedule.steps))}"
+        return faults_cause(schedule.steps)
     if schedule.control:
         return "when the action raced with itself, compared with two in a row"
     return "in a race, compared with its serial orders"
-
-
-def _fault_text(step: FaultStep) -> str:
-    point, name = step.point, step.point.name
-    where = "at"
-    if step.fault in ("kill", "power"):
-        where = "preceding" if point.side == BEFORE else "following"
-    text = (
-        f"{faults_text([step.fault])} {where} {name.caller} -> {name.callee} {name.signature}"
-    )
-    return text + DURING_STARTUP if point.is_startup else text
 
 
 def _names(names: Sequence[str], quote: str = "") -> str:
@@ -113,16 +138,12 @@ def _names(names: Sequence[str], quote: str = "") -> str:
 
 def _remarks(trials: SweepTrials, comparison: StateComparison) -> Iterator[tuple[str, str]]:
     """State what has been compared, and what has not."""
-    variation, once = comparison.variation, comparison.once
-    changed = sorted(
-        name for name in once.tables if variation.includes(name) and variation.rows(once, name)
-    )
+    variation = comparison.variation
+    tables = sorted(name for name in variation.once.rows if variation.includes(name))
+    changed = [name for name in tables if variation.changes(name)]
     if changed:
         names = list(dict.fromkeys(map(str, changed)))
-        yield (
-            "compared",
-            f"the state after each attempt, apart from times; the test changes {_names(names)}",
-        )
+        yield "compared", f"the state after each attempt; the test changes {_names(names)}"
     else:
         trials.findings.has_visible_effect = False
         yield (
@@ -148,6 +169,10 @@ def _remarks(trials: SweepTrials, comparison: StateComparison) -> Iterator[tuple
         yield "unread", f"the data of {service}{when} ({reason})"
     if restless := list(dict.fromkeys(map(str, variation.restless))):
         omissions.insert(0, f"what varies by itself in {_names(restless)}")
+    if restarted := sorted(set(map(str, comparison.after_restarts))):
+        omissions.append(f"what restarts added or changed in {_names(restarted)}")
+    touched = {name for change in changes for name in change.tables if variation.includes(name)}
+    yield from _varying_fields(variation, sorted(touched.union(tables)))
     if comparison.undecided:
         attempts_text = plural(comparison.undecided, "attempt")
         omissions.insert(
@@ -163,3 +188,22 @@ def _remarks(trials: SweepTrials, comparison: StateComparison) -> Iterator[tuple
         yield "ignored", f"what matches dismiss: {and_list(used)}"
     for pattern in trials.dismissals.unused:
         yield "warning", f"nothing that changed matched dismiss '{pattern}'"
+
+
+def _varying_fields(
+    variation: Variation, tables: Sequence[TableName]
+) -> Iterator[tuple[str, str]]:
+    varying = {
+        f"{name}.{field_name(field.path)}".rstrip("."): field.is_loose
+        for name in tables
+        if name.unit != "call"
+        for field in sorted(variation.varying(name), key=lambda field: field.is_loose)
+        if not ("?" in name.name and (name.unit, *field.path) in _MASKED_FIELDS)
+    }
+    if loose := sorted(name for name, is_loose in varying.items() if is_loose):
+        yield (
+            "ignored",
+            f"the contents of {_names(loose)}, which vary and cannot be compared by parts",
+        )
+    if exact := sorted(name for name, is_loose in varying.items() if not is_loose):
+        yield "ignored", f"the parts of {_names(exact)} that also vary without faults"

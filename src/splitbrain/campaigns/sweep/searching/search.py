@@ -5,28 +5,30 @@
    batches whose suspects are then repeated alone.
 3. If a possible write has got no fault, a last control shows whether a timer has caused it.
 4. If the test has passed, actions may race with themselves, and the check is tested (see ``controls``).
+5. Leads are confirmed, and get a starter check (see ``confirming``).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from typing import Any, Final, TypeVar
+from contextlib import suppress
+from typing import Any, TypeVar
 
 from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt
-from splitbrain.campaigns.sweep.calls import CLIENT, NO_FAULTS, AttemptSchedule, Observed
+from splitbrain.campaigns.sweep.calls import CLIENT, AttemptSchedule, Observed
 from splitbrain.campaigns.sweep.planning import gaps
 from splitbrain.campaigns.sweep.planning.treatments import Treatment
 from splitbrain.campaigns.sweep.planning.verdict import Finished
 from splitbrain.campaigns.sweep.searching.batch import AttemptBatch, SuspectSchedule
+from splitbrain.campaigns.sweep.searching.confirming import LeadExaminer
 from splitbrain.campaigns.sweep.searching.controls import ControlAttempts
 from splitbrain.campaigns.sweep.searching.recording import HabitRecorder
+from splitbrain.campaigns.sweep.searching.time_limit import grace_s
 from splitbrain.campaigns.sweep.searching.trials import Attempts, SweepOutOfTime, SweepTrials
-from splitbrain.campaigns.sweep.settings import ENDLESS, LEADS
+from splitbrain.campaigns.sweep.settings import ENDLESS
+from splitbrain.campaigns.sweep.states.starter import Language
 from splitbrain.checkers.runs.attempts import NO_EFFECT
 from splitbrain.results.text import plural
-
-_FURTHER_RECORDINGS: Final = 2
-_CONFIRMATIONS: Final = 2
 
 _T = TypeVar("_T")
 Steps = Generator[NextAttempt | AttemptBatch, Any, _T]
@@ -36,10 +38,11 @@ Steps = Generator[NextAttempt | AttemptBatch, Any, _T]
 class SweepSearch:
     """Chooses each attempt, given the results of the earlier ones."""
 
-    def __init__(self, trials: SweepTrials) -> None:
+    def __init__(self, trials: SweepTrials, check_language: Language) -> None:
         self._trials = trials
         self._recorder = HabitRecorder(trials)
         self._controls = ControlAttempts(trials)
+        self.examiner = LeadExaminer(trials, self._controls, check_language)
         self._plan = trials.plan
         self._habits = trials.habits
         self._findings = trials.findings
@@ -69,7 +72,7 @@ class SweepSearch:
         trials, findings = self._trials, self._findings
         if trials.only is not None:
             yield from self._make_only(trials.only)
-            yield from self._confirm_lead()
+            yield from self.examiner.examine()
             return
         try:
             yield from self._follow_plan(is_parallel)
@@ -84,10 +87,13 @@ class SweepSearch:
             findings.obstacle = "budget", f"the time ran out with {left} left; raise minutes"
         else:
             self._conclude(is_complete=findings.failure is None)
-            yield from self._examine_pass()
+            yield from self._test_check()
+        # Leads are the result of a sweep without a check, so they may use a part of the grace period.
+        trials.extend_time(grace_s(trials.settings.minutes) / 2)
+        with suppress(SweepOutOfTime):
+            yield from self.examiner.examine()
 
     def _make_only(self, schedule: AttemptSchedule) -> Attempts[None]:
-        """One recording cannot show what varies, so a difference leads to further ones."""
         trials, findings = self._trials, self._findings
         if schedule.control:
             number = schedule.control.action
@@ -96,15 +102,12 @@ class SweepSearch:
                 return
             findings.double_orders = 1
             yield from self._controls.perform_in_a_row(schedule.control)
-            yield from self._controls.repeat(schedule)
+            yield from self._controls.make(schedule)
         else:
             yield from trials.decide(NextAttempt(schedule, "sweep"))
         findings.doubts += [(NO_EFFECT, miss) for miss in trials.misses]
-        for _ in range(_FURTHER_RECORDINGS):
-            if trials.settings.compare and not findings.shown and trials.comparison().leads():
-                yield from trials.make(NextAttempt(NO_FAULTS, "recording"))
 
-    def _examine_pass(self) -> Attempts[None]:
+    def _test_check(self) -> Attempts[None]:
         """These attempts are optional, so a timeout changes the verdict only with ``fail_on``."""
         findings = self._findings
         if findings.shown or findings.gaps:
@@ -112,29 +115,10 @@ class SweepSearch:
         try:
             if self._trials.settings.controls and findings.has_check:
                 yield from self._controls.test_check()
-            yield from self._confirm_lead()
         except SweepOutOfTime:
             findings.remarks.append(
                 ("skipped", "some control attempts, because the time ran out")
             )
-
-    def _confirm_lead(self) -> Attempts[None]:
-        """A lead fails the test only if its attempt shows it again."""
-        trials, findings = self._trials, self._findings
-        if LEADS not in trials.settings.fail_on or findings.shown:
-            return
-        for lead in trials.comparison().leads():
-            schedule = lead[0].outcome.schedule
-            for _ in range(_CONFIRMATIONS):
-                yield from self._controls.repeat(schedule)
-                if findings.shown:
-                    return
-                latest = trials.outcomes[-1]
-                deviations = (each for group in trials.comparison().leads() for each in group)
-                is_new = latest is not lead[0].outcome and latest.schedule == schedule
-                if is_new and any(deviation.outcome is latest for deviation in deviations):
-                    findings.confirmed_lead = schedule
-                    return
 
     def end_early(self) -> None:
         """Record what an unfinished sweep has shown."""

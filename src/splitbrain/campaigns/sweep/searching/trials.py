@@ -130,6 +130,9 @@ class SweepTrials:
     def has_time(self) -> bool:
         return self.only is not None or time.monotonic() < self._deadline_s
 
+    def extend_time(self, seconds: float) -> None:
+        self._deadline_s += seconds
+
     @property
     def has_escape(self) -> bool:
         """Whether data has left the stack. No further attempt may begin then."""

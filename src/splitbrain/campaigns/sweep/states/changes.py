@@ -1,54 +1,51 @@
 """What an attempt has done to the state. It does no I/O.
 
-A change has digests instead of text, so a parallel copy can send it, and all of them can be kept.
+A change contains the application's values, which stay in memory. ``display`` decides which of them
+may be shown.
 """
 
 from __future__ import annotations
 
-import re
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Final, NamedTuple
 
 from splitbrain.campaigns.sweep.calls import Observed
 from splitbrain.campaigns.sweep.states.tables import (
-    CountCommand,
     Row,
+    TableAccess,
     TableName,
     TableRows,
     Tables,
     Value,
 )
-from splitbrain.substrates.proxy.digests import WORDS, digests_of
+from splitbrain.campaigns.sweep.states.values import Opaque, Tree, parsed
 
-EXACT, WITHOUT_IDS, ONLY_WORDS, ONLY_PRESENCE = PRECISIONS = range(4)
-"""How closely the values of a column are compared."""
 _CHANGED_ROWS_MAX: Final = 1000
 """If more rows of a table have changed, they are only counted."""
-
-_TIME: Final = re.compile(r"(?:\d{4}-\d\d-\d\d[T ])?(?<!\d)\d\d:\d\d(?::\d\d(?:\.\d+)?)?(?!\d)")
-"""A time of day. All recordings could have the same one, if it has no seconds."""
-_NUMBER: Final = re.compile(r"-?\d{1,15}(?:\.\d+)?")
-_ONE_TOKEN: Final = re.compile(r"[\w+/=.$-]*")
-
-
-class ComparedValue(NamedTuple):
-    """A value, as a text for each precision, and as a number if it is one."""
-
-    texts: tuple[str, ...]
-    number: float | None = None
+_SAMPLE_ROWS: Final = 20
+_COMPARISONS_MAX: Final = 50_000
+"""Limits the search for earlier rows that new ones resemble."""
 
 
 class ChangedRow(NamedTuple):
     """A row that has appeared or disappeared. An update does both.
 
     Attributes:
-        kind: stands for its words, which distinguish a heartbeat from an order in the same table.
+        sign: 1 if it has appeared, or else -1.
+        fields: its parsed columns. A new row has none that come from a sequence.
+        key: its primary key, if the table has one.
+        before: its earlier fields, if it is the result of an update.
+        novel_columns: for a new row, where it differs from the most similar earlier row, if any.
     """
 
-    kind: str
-    values: tuple[tuple[str, ComparedValue], ...] = ()
+    sign: int
+    fields: dict[str, Tree]
+    key: Row = ()
+    before: dict[str, Tree] | None = None
+    novel_columns: frozenset[str] | None = None
 
 
 @dataclass
@@ -56,17 +53,29 @@ class TableChange:
     """The change to one table.
 
     Attributes:
-        rows: how many copies of each row it has gained, or lost if that is negative.
-        new_ids: the values that sequences have given to new rows. They are not in ``rows``.
-        size_before: how many rows it had.
-        is_counted: whether the values are unknown.
+        growth: how many rows it has gained, or lost if that is negative.
+        new_ids: the values that sequences have given to new rows.
+        is_counted: whether the values are unknown, so that it has no ``rows``.
     """
 
-    rows: dict[ChangedRow, int] = field(default_factory=dict)
-    new_ids: frozenset[Value] = frozenset()
-    size_before: int = 0
-    count_command: CountCommand = ()
+    rows: list[ChangedRow] = field(default_factory=list)
+    growth: int = 0
+    generated: frozenset[str] = frozenset()
+    new_ids: frozenset[int] = frozenset()
+    access: TableAccess | None = None
     is_counted: bool = False
+
+
+class Beginning(NamedTuple):
+    """The initial contents of a table.
+
+    Attributes:
+        hashes: one for the values in each column. They are valid within one process.
+        sample: its first rows.
+    """
+
+    hashes: dict[str, int]
+    sample: list[Row]
 
 
 @dataclass
@@ -78,7 +87,7 @@ class StateChange:
         limits: what else could not be compared, as texts for the verdict.
         writers: the services that have made a possible write.
         sizes: the final number of rows in each table that was read.
-        beginnings: a hash of its initial rows, which is valid within one process.
+        beginnings: its initial contents.
     """
 
     tables: dict[TableName, TableChange] = field(default_factory=dict)
@@ -86,23 +95,31 @@ class StateChange:
     limits: set[str] = field(default_factory=set)
     writers: set[str] = field(default_factory=set)
     sizes: Counter[TableName] = field(default_factory=Counter)
-    beginnings: dict[TableName, int] = field(default_factory=dict)
+    beginnings: dict[TableName, Beginning] = field(default_factory=dict)
 
     def add_tables(self, before: Tables, after: Tables) -> None:
         for name in before.keys() | after.keys():
             old, new = before.get(name, TableRows()), after.get(name, TableRows())
             self.sizes[name] += new.rows.total()
-            self.beginnings[name] = hash(frozenset(old.rows))
-            change = _table_change(old, new)
-            if change.is_counted:
+            self.beginnings[name] = _beginning(old.rows)
+            if old.is_counted or new.is_counted:
                 self.limits.add(f"the values in {name}, which has too many rows")
-            if old.rows == new.rows:
-                continue
-            if name in self.tables:  # in another node of the service
-                rows = Counter(self.tables[name].rows)
-                rows.update(change.rows)
-                change = TableChange(dict(rows))
-            self.tables[name] = change
+            if old.rows != new.rows:
+                change = _table_change(old, new)
+                if change.is_counted and name.unit != "message":
+                    self.limits.add(f"the values in {name}, which has too many rows")
+                self.add(name, change)
+
+    def add(self, name: TableName, change: TableChange) -> None:
+        """One name can stand for the tables of several nodes or files."""
+        if earlier := self.tables.get(name):
+            change = TableChange(
+                earlier.rows + change.rows,
+                earlier.growth + change.growth,
+                access=earlier.access if earlier.access == change.access else None,
+                is_counted=earlier.is_counted or change.is_counted,
+            )
+        self.tables[name] = change
 
     def add_calls(self, calls: Iterable[Observed]) -> None:
         """Count the writes that services have executed. An idempotent request counts once."""
@@ -118,63 +135,81 @@ class StateChange:
             if call.details.is_idempotent:
                 idempotent.add(request)
             name = TableName(call.name.callee, call.name.signature, "call")
-            rows = self.tables.setdefault(name, TableChange()).rows
             _, words = call.fingerprint
-            rows[ChangedRow(words)] = rows.get(ChangedRow(words), 0) + 1
+            table = self.tables.setdefault(name, TableChange())
+            table.rows.append(ChangedRow(1, {"": Opaque("request", words)}))
+            table.growth += 1
+
+
+def _beginning(rows: Iterable[Row]) -> Beginning:
+    columns = defaultdict[str, set[Value]](set)
+    for row in rows:
+        for column, value in row:
+            columns[column].add(value)
+    hashes = {column: hash(frozenset(values)) for column, values in columns.items()}
+    return Beginning(hashes, list(islice(rows, _SAMPLE_ROWS)))
 
 
 def _table_change(before: TableRows, after: TableRows) -> TableChange:
+    generated = before.generated | after.generated
     change = TableChange(
-        size_before=before.rows.total(),
-        count_command=after.count_command or before.count_command,
+        growth=after.rows.total() - before.rows.total(),
+        generated=generated,
+        access=after.access or before.access,
     )
     added, removed = after.rows - before.rows, before.rows - after.rows
     if (
         before.is_counted
         or after.is_counted
-        or max(len(added), len(removed)) > _CHANGED_ROWS_MAX
+        or max(added.total(), removed.total()) > _CHANGED_ROWS_MAX
     ):
         change.is_counted = True
-        if gained := after.rows.total() - change.size_before:
-            change.rows[ChangedRow("")] = gained
         return change
-    generated = before.generated | after.generated
-    rows = Counter[ChangedRow]()
-    for sign, changed in ((1, added), (-1, removed)):
-        for row, copies in changed.items():
-            rows[_changed_row(row, generated)] += sign * copies
-    change.rows = {row: copies for row, copies in rows.items() if copies}
     change.new_ids = _ids(added, generated) - _ids(removed, generated)
+    key_columns = after.key or before.key
+
+    def key_of(row: Row) -> Row:
+        return tuple(item for item in row if item[0] in key_columns)
+
+    def content_of(row: Row) -> Row:
+        return tuple(item for item in row if item[0] not in generated)
+
+    updated_keys = (set(map(key_of, added)) & set(map(key_of, removed))) - {()}
+    deleted = [row for row in removed.elements() if key_of(row) not in updated_keys]
+    inserted = [row for row in added.elements() if key_of(row) not in updated_keys]
+    # A row that has only been given another ID is unchanged.
+    renumbered = Counter(map(content_of, deleted)) & Counter(map(content_of, inserted))
+    for sign, rows in ((-1, deleted), (1, inserted)):
+        skipped = renumbered.copy()
+        for row in rows:
+            content = content_of(row)
+            if skipped[content]:
+                skipped[content] -= 1
+            elif sign < 0:
+                change.rows.append(ChangedRow(-1, fields_of(row), key_of(row)))
+            else:
+                is_affordable = len(change.rows) * len(before.rows) <= _COMPARISONS_MAX
+                novel = _novel_columns(content, before.rows) if is_affordable else None
+                change.rows.append(ChangedRow(1, fields_of(content), key_of(row), None, novel))
+    earlier = {key_of(row): fields_of(row) for row in removed if key_of(row) in updated_keys}
+    for row in added:
+        key = key_of(row)
+        if key in updated_keys:
+            change.rows.append(ChangedRow(-1, earlier[key], key))
+            change.rows.append(ChangedRow(1, fields_of(row), key, earlier[key]))
     return change
 
 
-def _ids(rows: Iterable[Row], generated: frozenset[str]) -> frozenset[Value]:
-    return frozenset(value for row in rows for column, value in row if column in generated)
+def _ids(rows: Iterable[Row], generated: frozenset[str]) -> frozenset[int]:
+    values = (value for row in rows for column, value in row if column in generated)
+    return frozenset(value for value in values if isinstance(value, int))
 
 
-def _changed_row(row: Row, generated: frozenset[str]) -> ChangedRow:
-    text = " ".join(value for _, value in row if isinstance(value, str))
-    values = ((column, compared(value)) for column, value in row if column not in generated)
-    return ChangedRow(digests_of(text.encode(errors="replace"))[WORDS], tuple(values))
+def fields_of(row: Row) -> dict[str, Tree]:
+    return {column: parsed(value) for column, value in row}
 
 
-def compared(value: Value) -> ComparedValue:
-    """Prepare a value for comparisons.
-
-    >>> compared("2027-01-03 12:00:01") == compared("2027-01-03T12:01")
-    True
-    >>> one, other = compared("order 70312 paid"), compared("order 70313 paid")
-    >>> [a == b for a, b in zip(one.texts, other.texts)]
-    [False, True, True, True]
-    """
-    if value is None or value in ("", b""):
-        return ComparedValue((repr(value),) * len(PRECISIONS))
-    if isinstance(value, bytes):
-        return ComparedValue((digests_of(value)[EXACT], "?", "?", "?"))
-    text = _TIME.sub("time", str(value))
-    if _NUMBER.fullmatch(text):
-        return ComparedValue((text, "?", "?", "?"), float(text))
-    exact, without_ids, words, _ = digests_of(text.encode(errors="replace"))
-    if _ONE_TOKEN.fullmatch(text):  # if it varies, it is an ID, even when it has no digit
-        return ComparedValue((exact, "?", "?", "?"))
-    return ComparedValue((exact, without_ids, words, "?"))
+def _novel_columns(row: Row, earlier: Iterable[Row]) -> frozenset[str] | None:
+    items = set(row)
+    novel = min((items.difference(other) for other in earlier), key=len, default=items)
+    return None if novel == items else frozenset(column for column, _ in novel)

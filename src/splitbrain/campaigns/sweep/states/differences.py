@@ -2,30 +2,43 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from splitbrain.campaigns.sweep.states.changes import EXACT, ONLY_WORDS, ChangedRow, StateChange
-from splitbrain.campaigns.sweep.states.tables import TableName, Value
-from splitbrain.campaigns.sweep.states.variation import (
-    Rows,
-    Variation,
-    column_change,
-    columns_of,
-)
+from splitbrain.campaigns.sweep.states.changes import ChangedRow, StateChange, TableChange
+from splitbrain.campaigns.sweep.states.display import field_name, is_public, value_text
+from splitbrain.campaigns.sweep.states.matching import RowPattern
+from splitbrain.campaigns.sweep.states.pairing import FieldDifference, TablePairing, Tolerance
+from splitbrain.campaigns.sweep.states.tables import TableAccess, TableName
+from splitbrain.campaigns.sweep.states.values import FieldPath, number_of
+from splitbrain.campaigns.sweep.states.variation import Expectation, Variation, table_of
 from splitbrain.results.sweeps import HARMS, Harm
 from splitbrain.results.text import count, plural, shorten_middle
 
 NAME_LENGTH_MAX: Final = 60
+_COUNTED_ROWS_MAX: Final = 50
+"""If more rows differ, only the table's growth is shown."""
+
+
+class RowCount(NamedTuple):
+    """How many rows of one kind a table had, has and should have. None stands for all new rows."""
+
+    pattern: RowPattern | None
+    before: int
+    actual: int
+    expected: int
 
 
 class StateDifference(NamedTuple):
-    """A table that has another number of rows, or other values in a ``column``."""
+    """A table that has other rows, or other values in a ``column``."""
 
     harm: Harm
     table: TableName
     column: str | None
     text: str
+    rows: Sequence[RowCount] = ()
+    fields: Sequence[FieldDifference] = ()
+    access: TableAccess | None = None
 
     @property
     def subject(self) -> str:
@@ -33,44 +46,79 @@ class StateDifference(NamedTuple):
         return f"{self.table}.{self.column}" if self.column else str(self.table)
 
     @property
-    def rank(self) -> tuple[int, bool, bool, str]:
-        """The most harmful one has the lowest."""
-        is_value = self.column is not None
-        return HARMS.index(self.harm), is_value, self.table.unit == "file", self.subject
+    def rank(self) -> tuple[int, int, bool, str]:
+        """The most harmful one has the lowest. Rows precede values, and hidden values come last."""
+        obscurity = 0
+        if self.fields:
+            obscurity = 1 if any(_is_shown(self.table, field) for field in self.fields) else 2
+        return HARMS.index(self.harm), obscurity, self.table.unit == "file", self.subject
 
 
 def differences(
-    variation: Variation, change: StateChange, expected: StateChange
+    variation: Variation,
+    change: StateChange,
+    expected: Expectation,
+    *,
+    has_other_start: bool = False,
 ) -> list[StateDifference]:
-    """Return the differences, the most harmful one first."""
-    shifted_ids = variation.shifted_ids(change, expected)
-    found = []
-    for name in change.tables.keys() | expected.tables.keys():
-        is_unread = name.service in change.unread or name.service in expected.unread
+    """Return the differences, the most harmful one first.
+
+    Args:
+        has_other_start: whether a fault may have changed the IDs of the initial rows.
+    """
+    shifts = _shifts(change, expected.sample)
+    found: list[StateDifference] = []
+    for name in change.tables.keys() | expected.sample.tables.keys():
+        is_unread = name.service in change.unread or name.service in expected.sample.unread
         if is_unread or not variation.includes(name):
             continue
-        gained = sum(variation.rows(change, name).values())
-        usual = sum(variation.rows(expected, name).values())
-        tables = [each.tables[name] for each in (change, expected) if name in each.tables]
-        if gained != usual and _has_begun_early(name, change, expected):
+        table, usual = table_of(change, name), table_of(expected.sample, name)
+        if table.growth != usual.growth and _has_usual_size(name, change, expected.sample):
             continue
-        if gained != usual:
-            text = _count_text(name, gained, usual)
-            found.append(StateDifference(_harm(gained, usual), name, None, text))
-        elif not (any(table.is_counted for table in tables) or variation.is_incidental(name)):
-            found += _value_differences(variation, name, change, expected, shifted_ids)
+        generated = table.generated | usual.generated
+        tolerance = Tolerance(shifts, generated if has_other_start else ())
+        found += (
+            difference._replace(access=table.access or usual.access)
+            for difference in _table_differences(variation, name, table, expected, tolerance)
+        )
     return sorted(found, key=lambda difference: difference.rank)
 
 
-def _has_begun_early(name: TableName, change: StateChange, expected: StateChange) -> bool:
-    """Whether a table has its usual size, because a write has moved across the test's beginning."""
-    if name not in change.sizes or name not in expected.sizes:
-        return False
-    growths = {
-        sum(each.tables[name].rows.values()) if name in each.tables else 0
-        for each in (change, expected)
-    }
-    return change.sizes[name] == expected.sizes[name] and len(growths) > 1
+def _table_differences(
+    variation: Variation,
+    name: TableName,
+    table: TableChange,
+    expected: Expectation,
+    tolerance: Tolerance,
+) -> Iterator[StateDifference]:
+    usual = table_of(expected.sample, name)
+    if table.is_counted or usual.is_counted:
+        if table.growth != usual.growth and not variation.is_restless(name):
+            counts = [RowCount(None, 0, table.growth, usual.growth)]
+            yield _count_difference(name, table.growth, usual.growth, counts)
+        return
+    patterns = expected.rows.get(name, ())
+    rows = variation.own_rows(name, table.rows, expected)
+    pairing = TablePairing(variation, name, rows, patterns, tolerance)
+    if pairing.surplus or pairing.absent:
+        yield _row_difference(name, pairing, patterns)
+    yield from _value_differences(name, pairing.fields)
+
+
+def _shifts(change: StateChange, expected: StateChange) -> set[tuple[int, int]]:
+    """Pair the new IDs that gaps in sequences have changed with the usual ones."""
+    shifts = set[tuple[int, int]]()
+    for name in change.tables.keys() & expected.tables.keys():
+        ids, usual = change.tables[name].new_ids, expected.tables[name].new_ids
+        if len(ids) == len(usual):
+            shifts.update(zip(sorted(ids), sorted(usual), strict=True))
+    return {(one, other) for one, other in shifts if one != other}
+
+
+def _has_usual_size(name: TableName, change: StateChange, expected: StateChange) -> bool:
+    """If its growth differs nevertheless, a write has moved across the test's beginning."""
+    is_known = name in change.sizes and name in expected.sizes
+    return is_known and change.sizes[name] == expected.sizes[name]
 
 
 def _harm(actual: float, usual: float) -> Harm:
@@ -89,6 +137,59 @@ def _subject(table: TableName, column: str = "") -> str:
     return f"`{shorten_middle(name, NAME_LENGTH_MAX)}` in {table.service}"
 
 
+def units_of(table: TableName) -> str:
+    return "entries" if table.unit == "entry" else f"{table.unit}s"
+
+
+def _row_difference(
+    name: TableName, pairing: TablePairing, patterns: Sequence[RowPattern]
+) -> StateDifference:
+    usual = sum(pattern.row.sign for pattern in patterns)
+    gained = usual + len(pairing.surplus) - len(pairing.absent)
+    counts = [RowCount(None, 0, gained, usual)]
+    if len(pairing.surplus) + len(pairing.absent) <= _COUNTED_ROWS_MAX:
+        counts = list(_row_counts(pairing, patterns))
+    if gained == usual:
+        text = f"{_subject(name)} has other {units_of(name)}"
+        return StateDifference("wrong", name, None, text, counts)
+    difference = _count_difference(name, gained, usual, counts)
+    # A further copy of a row is a duplicate, whatever the table's usual growth is.
+    has_copy = any(
+        pairing.is_duplicate(surplus) or any(each.includes(surplus.row) for each in patterns)
+        for surplus in pairing.surplus
+        if surplus.row.sign > 0
+    )
+    if gained > usual and has_copy:
+        return difference._replace(harm="duplicate")
+    return difference
+
+
+def _row_counts(pairing: TablePairing, patterns: Sequence[RowPattern]) -> Iterator[RowCount]:
+    """Count the rows that are like each surplus or absent one."""
+    for rows, excess in ((pairing.surplus, 1), (pairing.absent, -1)):
+        groups: list[list[RowPattern]] = []
+        for other in rows:
+            usual = next((each for each in patterns if each.includes(other.row)), other)
+            group = next((each for each in groups if each[0].includes(other.row)), None)
+            if group is None:
+                groups.append([usual])
+            else:
+                group.append(usual)
+        for pattern, *copies in groups:
+            row = pattern.row
+            change = row.sign * sum(each.includes(row) for each in patterns)
+            actual = change + excess * (1 + len(copies))
+            before = max(0, -change, -actual, excess > 0 and pairing.is_duplicate(pattern))
+            yield RowCount(pattern, before, before + actual, before + change)
+
+
+def _count_difference(
+    table: TableName, gained: int, usual: int, counts: Sequence[RowCount]
+) -> StateDifference:
+    text = _count_text(table, gained, usual)
+    return StateDifference(_harm(gained, usual), table, None, text, counts)
+
+
 def _count_text(table: TableName, gained: int, usual: int) -> str:
     """Describe another number of rows.
 
@@ -100,7 +201,7 @@ def _count_text(table: TableName, gained: int, usual: int) -> str:
     if table.unit == "call":
         return f"{table.service} executed `{table.name}` {plural(gained, 'time')} instead of {usual}"
     direction = gained or usual
-    amount = plural(abs(gained), table.unit, "entries" if table.unit == "entry" else None)
+    amount = plural(abs(gained), table.unit, units_of(table))
     instead = count(abs(usual)) if usual else "none"
     if gained * usual < 0:
         instead = f"{'gaining' if usual > 0 else 'losing'} {instead}"
@@ -109,79 +210,61 @@ def _count_text(table: TableName, gained: int, usual: int) -> str:
 
 
 def _value_differences(
-    variation: Variation,
-    name: TableName,
-    change: StateChange,
-    expected: StateChange,
-    shifted_ids: set[Value],
+    table: TableName, fields: Sequence[FieldDifference]
 ) -> Iterator[StateDifference]:
-    """A column that varies in some kinds of rows is still compared in the others."""
-    all_rows, all_usual = variation.rows(change, name), variation.rows(expected, name)
-    by_kind, usual_by_kind = _by_kind(all_rows), _by_kind(all_usual)
-    parts: dict[str | None, tuple[Rows, Rows]] = {None: (all_rows, all_usual)}
-    for kind in sorted(by_kind.keys() & usual_by_kind.keys()):
-        if sum(by_kind[kind].values()) == sum(usual_by_kind[kind].values()):
-            parts[kind] = by_kind[kind], usual_by_kind[kind]
-    for column in columns_of(all_usual, all_rows):
-        for part, (rows, usual) in parts.items():
-            precision = variation.precision(name, column, part)
-            if precision is None:
-                continue
-            if shifted_ids and _may_hold_ids(rows, column, shifted_ids):
-                precision = max(precision, ONLY_WORDS)
-            if part is not None and precision != EXACT:
-                continue
-            if column_change(rows, column, precision) != column_change(
-                usual, column, precision
-            ):
-                yield _value_difference(name, column, rows, usual, is_exact=precision == EXACT)
-                break
-            if part is None and precision == EXACT:
-                break
+    """Describe each column by its most harmful row."""
+    columns: dict[str, list[FieldDifference]] = {}
+    for field in fields:
+        columns.setdefault(field_name(field.mismatch.path), []).append(field)
+    for column, members in columns.items():
+        harm, text = min(
+            (_describe(table, member) for member in members),
+            key=lambda description: HARMS.index(description[0]),
+        )
+        text = f"{_subject(table, column)} {text}"
+        yield StateDifference(harm, table, column, text, fields=members)
 
 
-def _may_hold_ids(rows: Rows, column: str, ids: set[Value]) -> bool:
-    """New rows and text may refer to any new ID. An updated number does so only if it is one."""
-    values = [dict(row.values).get(column) for row, copies in rows.items() if copies > 0]
-    has_reference = any(
-        value.number is None or value.number in ids for value in values if value
-    )
-    return has_reference or sum(rows.values()) > 0
+def label_of(table: TableName, row: ChangedRow, path: FieldPath) -> str:
+    """Return the names that may show a field to be private. In a map, they include its key."""
+    names = [value for _, value in row.key if isinstance(value, str)]
+    if path[:1] in (("",), ("value",), ("member",)):
+        names.append(table.name)
+    return " ".join([*names, *map(str, path)])
 
 
-def _by_kind(rows: Rows) -> dict[str, dict[ChangedRow, int]]:
-    kinds: dict[str, dict[ChangedRow, int]] = {}
-    for row, copies in rows.items():
-        kinds.setdefault(row.kind, {})[row] = copies
-    return kinds
+def _is_shown(table: TableName, field: FieldDifference) -> bool:
+    path, actual, expected, *_ = field.mismatch
+    label = label_of(table, field.row, path)
+    return is_public(actual, label) and is_public(expected, label)
 
 
-def _value_difference(
-    table: TableName, column: str, rows: Rows, usual: Rows, *, is_exact: bool
-) -> StateDifference:
-    subject = _subject(table, column)
-    if not column_change(rows, column):
-        return StateDifference("lost", table, column, f"{subject} did not change")
-    if not column_change(usual, column):
-        text = f"{subject} changed, although it usually does not"
-        return StateDifference("wrong", table, column, text)
-    other = "another value" if column or table.unit == "entry" else "other contents"
-    growth, usual_growth = _growth(rows, column), _growth(usual, column)
-    if not is_exact or growth is None or usual_growth is None or growth == usual_growth:
-        return StateDifference("wrong", table, column, f"{subject} has {other}")
-    is_update = not sum(rows.values()) and growth * usual_growth > 0
-    text = f"{subject} changed by {growth:+g} instead of {usual_growth:+g}"
-    return StateDifference(
-        _harm(growth, usual_growth) if is_update else "wrong", table, column, text
-    )
-
-
-def _growth(rows: Rows, column: str) -> float | None:
-    """Return by how much the sum of a column has grown, if it has only numbers."""
-    total = 0.0
-    for row, copies in rows.items():
-        value = dict(row.values).get(column)
-        if value is None or value.number is None:
-            return None
-        total += copies * value.number
-    return total
+def _describe(table: TableName, field: FieldDifference) -> tuple[Harm, str]:
+    path, actual, expected, *_ = field.mismatch
+    label = label_of(table, field.row, path)
+    is_shown = _is_shown(table, field)
+    now, usual = value_text(actual, label), value_text(expected, label)
+    if field.before is not None:
+        (before,) = field.before
+        if actual == before:
+            return (
+                "lost",
+                f"stayed {now} instead of becoming {usual}" if is_shown else "did not change",
+            )
+        if expected == before:
+            if is_shown:
+                return "wrong", f"became {now} instead of staying {usual}"
+            return "wrong", "changed, although it usually does not"
+    # A counter in Redis begins at 0 without being created.
+    (earlier,) = field.before or (0 if table.unit == "entry" else None,)
+    start, end, usual_end = map(number_of, (earlier, actual, expected))
+    if not (start is None or end is None or usual_end is None or end == usual_end):
+        growth, usual_growth = end - start, usual_end - start
+        harm = _harm(growth, usual_growth) if growth * usual_growth > 0 else "wrong"
+        unit = " items" if isinstance(actual, list) else ""
+        if field.before or is_shown:
+            return harm, f"changed by {growth:+g}{unit} instead of {usual_growth:+g}"
+    if is_shown:
+        return "wrong", f"{'has' if field.mismatch.is_part else 'is'} {now} instead of {usual}"
+    is_file = table.unit in ("file", "line") and not field_name(path)
+    return "wrong", "has other contents" if is_file else "has another value"

@@ -12,13 +12,17 @@ from typing import Final
 from splitbrain.campaigns.sweep.states.servers import read_sql_table
 from splitbrain.campaigns.sweep.states.tables import (
     Argument,
+    Row,
+    TableAccess,
     TableName,
     TableRows,
     Tables,
     Value,
+    glob_of,
     quoted,
     value_of,
 )
+from splitbrain.campaigns.sweep.states.values import Opaque, json_document
 from splitbrain.env.removal import temporary_directory
 from splitbrain.substrates.proxy.files.calls import is_log
 from splitbrain.substrates.proxy.files.names import FileNames
@@ -28,6 +32,8 @@ _SQLITE_JOURNALS: Final = ("-wal", "-journal")
 _SQLITE_TABLES: Final = """SELECT name FROM sqlite_master
     WHERE type = 'table' AND rootpage > 0 AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\'"""
 _SQLITE_VIRTUAL: Final = "SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage = 0"
+_SQLITE_KINDS: Final = "PRAGMA main.table_list"
+"""A virtual table, such as a text index, keeps its own structures in tables of the kind ``shadow``."""
 _SQLITE_KEY: Final = "SELECT name, upper(type) FROM pragma_table_info(?) WHERE pk"
 _LOG_START_BYTES: Final = 200
 
@@ -38,9 +44,9 @@ Files = Mapping[str, bytes]
 def changed_files(
     service: str, before: Files, after: Files, directory: str
 ) -> tuple[Tables, Tables, set[str]]:
-    """Return the tables of the files that differ, before and after, and the opaque ones among them.
+    """Return the tables of the files that differ, before and after, and what they leave out.
 
-    A file is opaque if it is binary and has been modified. The same data can have many layouts.
+    The changes within a binary file are left out, because the same data can have many layouts.
 
     Args:
         directory: the placeholder for the directory of the files, or "" if the test has none.
@@ -50,39 +56,43 @@ def changed_files(
     """
     old: Tables = {}
     new: Tables = {}
-    opaque = set()
+    limits = set[str]()
     for path in _changed_paths(before, after):
         name = FileNames().mask(path)
-        location = Argument(directory, suffix=f"/{path}") if directory else None
+        access = (
+            TableAccess("files", (Argument(directory),), glob_of(name)) if directory else None
+        )
         for files, tables in ((before, old), (after, new)):
             contents = files.get(path)
             if contents is None:
                 continue
             if contents.startswith(_SQLITE_MAGIC):
-                for table_name, table in _sqlite_tables(files, path, location):
-                    _add(tables, TableName(service, f"{name}/{table_name}", "row"), table)
+                client = _sqlite_client(directory, path, name) if directory else None
+                for table_name, table in _sqlite_tables(files, path, client):
+                    full_name = TableName(service, f"{name}/{table_name}", "row")
+                    if table is None:
+                        limits.add(f"the virtual table {full_name}")
+                    else:
+                        _add(tables, full_name, table)
                 continue
-            text = value_of(contents)
-            file: dict[str, Value] = {} if name == path else {"path": path}
-            if isinstance(text, str) and "\0" not in text:
-                if path not in before:
-                    file[""] = "text"
-                lines = TableRows()
-                lines.rows.update((("", line),) for line in text.splitlines())
-                if location and name == path:
-                    lines.count_command = ("awk", "END { print NR }", location)
-                _add(tables, TableName(service, name, "line"), lines)
+            value: Value = value_of(contents)
+            if isinstance(value, str) and "\0" not in value:
+                if json_document(value) is None:
+                    lines = Counter[Row]((("", line),) for line in value.splitlines())
+                    _add(
+                        tables,
+                        TableName(service, name, "line"),
+                        TableRows(lines, access=access),
+                    )
+                    value = Opaque("text")
             elif path in before and path in after:
-                file[""] = "binary"
-                opaque.add(name)
+                value = Opaque("binary")
+                limits.add(f"the contents of the binary file {service}:{name}")
             else:
-                file[""] = contents
-            _add(
-                tables,
-                TableName(service, name, "file"),
-                TableRows(Counter([tuple(file.items())])),
-            )
-    return old, new, opaque
+                value = contents
+            file = TableRows(Counter([(("path", path), ("", value))]), ("path",), access=access)
+            _add(tables, TableName(service, name, "file"), file)
+    return old, new, limits
 
 
 def _changed_paths(before: Files, after: Files) -> list[str]:
@@ -103,15 +113,28 @@ def _changed_paths(before: Files, after: Files) -> list[str]:
 def _add(tables: Tables, name: TableName, table: TableRows) -> None:
     if name in tables:
         tables[name].rows.update(table.rows)
-        tables[name].count_command = ()
+        if table.key != ("path",):  # the keys of different databases can be equal
+            tables[name].key = ()
     else:
         tables[name] = table
 
 
+def _sqlite_client(directory: str, path: str, name: str) -> TableAccess:
+    """A masked name may be private, so the command searches for that file."""
+    if name == path:
+        return TableAccess("sqlite", ("sqlite3", Argument(directory, suffix=f"/{path}")), "")
+    pattern = Argument(directory, suffix=f"/{glob_of(name)}")
+    search = ("find", Argument(directory), "-path", pattern, "-exec", "sqlite3", "{}")
+    return TableAccess("sqlite", search, "", ending=(";",))
+
+
 def _sqlite_tables(
-    files: Files, path: str, location: Argument | None
-) -> Iterator[tuple[str, TableRows]]:
-    """Open a copy, because opening a database may recover or checkpoint it."""
+    files: Files, path: str, client: TableAccess | None
+) -> Iterator[tuple[str, TableRows | None]]:
+    """Open a copy, because opening a database may recover or checkpoint it.
+
+    A virtual table is not read, because its module can do anything.
+    """
     with temporary_directory("splitbrain-state-") as scratch:
         for suffix in ("", *_SQLITE_JOURNALS):
             if path + suffix in files:
@@ -119,18 +142,16 @@ def _sqlite_tables(
         with contextlib.closing(sqlite3.connect(Path(scratch, "copy"))) as connection:
             connection.text_factory = bytes
             cursor = connection.cursor()
-            # A virtual table, such as a text index, keeps its own structures in further tables.
-            virtual = tuple(f"{name.decode()}_" for (name,) in cursor.execute(_SQLITE_VIRTUAL))
-            names = [name.decode() for (name,) in cursor.execute(_SQLITE_TABLES)]
-            for name in names:
-                if name.startswith(virtual):
-                    continue
-                table = TableRows()
+            for (name,) in cursor.execute(_SQLITE_VIRTUAL).fetchall():
+                yield name.decode(), None
+            shadows = {row[1] for row in cursor.execute(_SQLITE_KINDS) if row[2] == b"shadow"}
+            names = [name for (name,) in cursor.execute(_SQLITE_TABLES) if name not in shadows]
+            for name in map(bytes.decode, names):
                 key = cursor.execute(_SQLITE_KEY, [name]).fetchall()
+                table = TableRows(key=tuple(column.decode() for column, _ in key))
                 if [kind for _, kind in key] == [b"INTEGER"]:
-                    table.generated = frozenset(column.decode() for column, _ in key)
-                if location:
-                    counting = f"SELECT count(*) FROM {quoted(name)}"  # noqa: S608
-                    table.count_command = ("sqlite3", location, counting)
+                    table.generated = frozenset(table.key)
+                if client:
+                    table.access = client._replace(target=quoted(name))
                 read_sql_table(cursor, quoted(name), table)
                 yield name, table

@@ -6,15 +6,23 @@ A race must end as one of its serial orders does, and a double submission as two
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from splitbrain.campaigns.sweep.calls import NO_FAULTS, AttemptSchedule
 from splitbrain.campaigns.sweep.planning.verdict import Finished
 from splitbrain.campaigns.sweep.states.changes import StateChange
 from splitbrain.campaigns.sweep.states.differences import StateDifference, differences
-from splitbrain.campaigns.sweep.states.variation import Dismissals, Variation
+from splitbrain.campaigns.sweep.states.naming import random_names, with_masked_names
+from splitbrain.campaigns.sweep.states.tables import Command, TableName
+from splitbrain.campaigns.sweep.states.variation import (
+    NOTHING,
+    Dismissals,
+    Expectation,
+    Variation,
+)
 from splitbrain.results.sweeps import HARMS
 
 
@@ -27,6 +35,7 @@ class AttemptOutcome:
         idle: the change while the application was watched before the test, if it was.
         has_restart: whether a program has been started again.
         is_serial: whether no racing action was interrupted.
+        outputs: the exit status and the output of each command that has examined its final state.
     """
 
     finished: Finished
@@ -35,6 +44,7 @@ class AttemptOutcome:
     idle: StateChange | None = None
     has_restart: bool = False
     is_serial: bool = True
+    outputs: Mapping[Command, tuple[int, str]] = field(default_factory=dict)
 
     @property
     def schedule(self) -> AttemptSchedule:
@@ -52,112 +62,124 @@ class Deviation(NamedTuple):
 
     Attributes:
         differences: the most harmful one first.
-        applied: after a failed action, the tables that it has changed nevertheless.
+        references: the schedules without faults with which it was compared.
+        applied: after a failed action, how it has changed the test's tables nevertheless.
     """
 
     outcome: AttemptOutcome
     differences: Sequence[StateDifference]
-    applied: Sequence[str] = ()
+    references: Sequence[AttemptSchedule] = ()
+    applied: Sequence[StateDifference] = ()
+
+    def resembles(self, other: Deviation) -> bool:
+        """Whether another attempt also has its worst difference."""
+        worst = self.differences[0]
+        return any(each.subject == worst.subject for each in other.differences)
+
+
+class _Reference(NamedTuple):
+    """Attempts that should be equal."""
+
+    schedule: AttemptSchedule
+    acknowledged: tuple[bool, ...]
 
 
 class StateComparison:
     """Compares the outcomes of a sweep's attempts, among which there is at least one recording.
 
     Attributes:
-        once: the change that the test makes without faults.
         undecided: how many attempts had no legitimate state to be compared with.
+        after_restarts: the tables whose differences were ignored, because a program had restarted.
     """
 
     def __init__(self, outcomes: Sequence[AttemptOutcome], dismissals: Dismissals) -> None:
+        recordings = [each for each in outcomes if each.schedule == NO_FAULTS]
+        self._masks = random_names([each.change for each in recordings])
+        names = Counter(name for each in recordings for name in each.change.tables)
+        self._stable_names = {name for name, number in names.items() if number > 1}
         self._outcomes = outcomes
-        self._recordings = [each for each in outcomes if each.schedule == NO_FAULTS]
-        self._in_a_row: dict[int, list[AttemptOutcome]] = {}
-        skipped = []
+        self._once = _Reference(NO_FAULTS, recordings[-1].acknowledged)
+        groups: dict[_Reference, list[StateChange]] = {self._once: []}
         for outcome in outcomes:
-            control = outcome.schedule.control
-            if outcome.doubled and not outcome.schedule.order:
-                self._in_a_row.setdefault(outcome.doubled, []).append(outcome)
-            elif control and control.kind == "skip" and len(outcome.acknowledged) == 1:
-                skipped.append(outcome.change)
-        groups = [self._recordings, *self._in_a_row.values()]
-        self.variation = Variation(
-            [[outcome.change for outcome in group] for group in groups],
-            [outcome.idle for outcome in self._recordings if outcome.idle],
-            dismissals,
-        )
-        self.once = self._recordings[-1].change
-        self._nothing = [StateChange(), *skipped]  # a check may write by itself
+            if _is_reference(outcome):
+                reference = _Reference(outcome.schedule, outcome.acknowledged)
+                groups.setdefault(reference, []).append(self._masked(outcome.change))
+        idle = [self._masked(each.idle) for each in recordings if each.idle]
+        self.variation = Variation(list(groups.values()), idle, dismissals)
+        self._expectations = dict(zip(groups, self.variation.expectations, strict=True))
+        skipped = [
+            expectation
+            for (schedule, _), expectation in self._expectations.items()
+            if schedule.control and schedule.control.kind == "skip"
+        ]
+        self._nothing = [NOTHING, *skipped]  # a check may write by itself
         self.undecided = 0
+        self.after_restarts = set[TableName]()
+
+    def _masked(self, change: StateChange) -> StateChange:
+        return with_masked_names(change, self._masks, self._stable_names)
 
     def traces(self, outcome: AttemptOutcome) -> list[StateDifference]:
         """Return how an attempt differs from a recording."""
-        return self._differences(outcome, self.once)
+        return self._differences(outcome, self.variation.once)
 
     def leads(self) -> list[list[Deviation]]:
         """Group the deviations by their worst difference. The simplest of each group comes first."""
-        self.undecided = 0
         groups: dict[tuple[str, str], list[Deviation]] = {}
-        for deviation in self._deviations():
+        faulty = [outcome for outcome in self._outcomes if _is_compared(outcome)]
+        self.undecided = sum(not self._references(outcome) for outcome in faulty)
+        for deviation in filter(None, map(self.deviation, faulty)):
             worst = deviation.differences[0]
             groups.setdefault((worst.harm, str(worst.table)), []).append(deviation)
         for group in groups.values():
             group.sort(key=_complexity)
         return sorted(groups.values(), key=lambda group: _urgency(group[0]))
 
-    def _deviations(self) -> Iterator[Deviation]:
-        for outcome in self._outcomes:
-            schedule = outcome.schedule
-            is_race = bool(schedule.order) and not outcome.is_serial
-            if not (schedule.steps or is_race) or (schedule.control and not outcome.doubled):
-                continue
-            complete, may_be_undone = self._legitimate(outcome)
-            if not complete:
-                self.undecided += 1
-            elif deviation := self._deviation(outcome, complete, may_be_undone=may_be_undone):
-                yield deviation
-
-    def _legitimate(self, outcome: AttemptOutcome) -> tuple[list[StateChange], bool]:
-        """Return the legitimate changes, and whether no change at all is also legitimate."""
+    def _references(self, outcome: AttemptOutcome) -> list[_Reference]:
+        """Return the attempts whose changes are legitimate for this one, besides no change at all."""
         acknowledged = outcome.acknowledged
-        failures = acknowledged.count(False)
         if outcome.doubled:
-            twice = self._in_a_row.get(outcome.doubled, [])[-1:]
-            if not twice or len(twice[0].acknowledged) != len(acknowledged):
-                return [], False
-            changes = [self.once, twice[0].change] if failures else [twice[0].change]
-            return changes, not any(acknowledged)
+            in_a_row = AttemptSchedule(control=outcome.schedule.control)
+            twice = [
+                each
+                for each in self._expectations
+                if each.schedule == in_a_row and len(each.acknowledged) == len(acknowledged)
+            ]
+            return [*twice, self._once] if twice and not all(acknowledged) else twice
         if acknowledged == (False,):
-            return [self.once], True
-        serial = [
-            other
-            for other in self._outcomes
-            if other.is_serial and not (other.schedule.steps or other.schedule.control)
+            return [self._once]
+        return [
+            each
+            for each in self._expectations
+            if not each.schedule.control and sorted(each.acknowledged) == sorted(acknowledged)
         ]
-        equals = [
-            other for other in serial if sorted(other.acknowledged) == sorted(acknowledged)
-        ]
-        latest = {other.schedule: other.change for other in equals}
-        return list(latest.values()), False
 
-    def _deviation(
-        self, outcome: AttemptOutcome, complete: Sequence[StateChange], *, may_be_undone: bool
-    ) -> Deviation | None:
-        found = min((self._differences(outcome, change) for change in complete), key=len)
+    def deviation(self, outcome: AttemptOutcome) -> Deviation | None:
+        """Compare an attempt that has had a fault or a race."""
+        references = self._references(outcome)
+        candidates = (
+            self._differences(outcome, self._expectations[each]) for each in references
+        )
+        found = min(candidates, key=len, default=[])
         if not found:
             return None
-        if not may_be_undone:
-            return Deviation(outcome, found)
-        left = min((self._differences(outcome, change) for change in self._nothing), key=len)
+        deviation = Deviation(outcome, found, [each.schedule for each in references])
+        is_one_action = bool(outcome.doubled) or len(outcome.acknowledged) == 1
+        if any(outcome.acknowledged) or not is_one_action:
+            return deviation
+        left = min((self._differences(outcome, each) for each in self._nothing), key=len)
         if not left:
             return None
-        applied = [each.table for each in left if self.variation.rows(self.once, each.table)]
+        variation = self.variation
+        applied = [each for each in left if variation.changes(each.table)]
         if not applied:
-            return Deviation(outcome, left)
+            return deviation._replace(differences=left)
         destroyed = {
             each.table
             for each in left
             if each.harm == "lost"
-            and sum(self.variation.rows(self.once, each.table).values()) >= 0
+            and sum(pattern.row.sign for pattern in variation.once.rows.get(each.table, ()))
+            >= 0
         }
         partial = [
             each._replace(harm="partial")
@@ -166,22 +188,43 @@ class StateComparison:
             for each in found
         ]
         partial.sort(key=lambda difference: difference.rank)
-        return Deviation(outcome, partial, list(dict.fromkeys(table.name for table in applied)))
+        return deviation._replace(differences=partial, applied=applied)
 
     def _differences(
-        self, outcome: AttemptOutcome, expected: StateChange
+        self, outcome: AttemptOutcome, expected: Expectation
     ) -> list[StateDifference]:
         """After a restart, only losses count in the tables that the test does not change.
 
         A crash leaves temporary files behind, and a start writes by itself.
         """
-        return [
-            difference
-            for difference in differences(self.variation, outcome.change, expected)
-            if not outcome.has_restart
-            or self.variation.rows(self.once, difference.table)
-            or difference.harm == "lost"
-        ]
+        change, is_startup = self._masked(outcome.change), outcome.schedule.is_startup
+        kept = []
+        for each in differences(self.variation, change, expected, has_other_start=is_startup):
+            if (
+                not outcome.has_restart
+                or each.harm == "lost"
+                or self.variation.changes(each.table)
+            ):
+                kept.append(each)
+            else:
+                self.after_restarts.add(each.table)
+        return kept
+
+
+def _is_reference(outcome: AttemptOutcome) -> bool:
+    """Whether an attempt shows a legitimate change."""
+    steps, order, control = outcome.schedule
+    if control is None:
+        return not steps and outcome.is_serial
+    if control.kind == "skip":
+        return len(outcome.acknowledged) == 1
+    return control.kind == "double" and not order
+
+
+def _is_compared(outcome: AttemptOutcome) -> bool:
+    steps, order, control = outcome.schedule
+    is_race = bool(order) and not outcome.is_serial
+    return (bool(steps) or is_race) and (control is None or control.kind == "double")
 
 
 def _urgency(deviation: Deviation) -> tuple[int, int, object]:

@@ -88,14 +88,12 @@ def change_between(before: ApplicationState, after: ApplicationState) -> StateCh
     for service, node in sorted(before.files.keys() & after.files.keys()):
         old, new = before.files[service, node], after.files[service, node]
         try:
-            *tables, opaque = changed_files(
+            old_tables, new_tables, limits = changed_files(
                 service, old.contents, new.contents, new.placeholder
             )
         except sqlite3.Error as error:
             change.unread[service] = f"SQLite reported: {error}"
             continue
-        change.add_tables(*tables)
-        change.limits.update(
-            f"the contents of the binary file {service}:{name}" for name in opaque
-        )
+        change.add_tables(old_tables, new_tables)
+        change.limits |= limits
     return change

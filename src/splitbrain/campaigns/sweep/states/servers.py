@@ -14,11 +14,13 @@ from splitbrain.campaigns.sweep.observing.views import POSTGRES_DATABASES
 from splitbrain.campaigns.sweep.states.tables import (
     ROWS_MAX,
     Argument,
-    CountCommand,
+    Command,
     Row,
+    TableAccess,
     TableName,
     TableRows,
     Tables,
+    glob_of,
     quoted,
     value_of,
 )
@@ -26,14 +28,22 @@ from splitbrain.errors import CannotError
 from splitbrain.substrates.proxy.protocols.signatures import NAME_BYTES_MAX, mask_key
 
 _TIMEOUT_S: Final = 5
-_POSTGRES_TABLES: Final = """SELECT nspname, relname, ARRAY(
+_POSTGRES_TABLES: Final = """SELECT own_schema.nspname, own.relname, root_schema.nspname, root.relname,
+    ARRAY(
         SELECT attname::text FROM pg_attribute
         LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum
-        WHERE attrelid = pg_class.oid
-        AND (attidentity <> '' OR pg_get_expr(adbin, adrelid) LIKE 'nextval(%'))
-    FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
-    WHERE relkind = 'r' AND relpersistence <> 't'
-    AND nspname NOT IN ('pg_catalog', 'information_schema')"""
+        WHERE attrelid IN (own.oid, root.oid)
+        AND (attidentity <> '' OR pg_get_expr(adbin, adrelid) LIKE 'nextval(%')),
+    ARRAY(
+        SELECT attname::text FROM pg_index
+        JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY(indkey)
+        WHERE indrelid = root.oid AND indisprimary)
+    FROM pg_class own JOIN pg_namespace own_schema ON own_schema.oid = own.relnamespace
+    JOIN pg_class root ON root.oid = coalesce(pg_partition_root(own.oid), own.oid)
+    JOIN pg_namespace root_schema ON root_schema.oid = root.relnamespace
+    WHERE own.relkind = 'r' AND own.relpersistence <> 't'
+    AND own_schema.nspname NOT IN ('pg_catalog', 'information_schema')"""
+"""Each table with rows of its own, the table of which it is a partition, and the latter's keys."""
 _POSTGRES_FOREIGN: Final = """SELECT nspname, relname
     FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace WHERE relkind = 'f'"""
 _POSTGRES_SEQUENCES: Final = "SELECT schemaname, sequencename, last_value FROM pg_sequences"
@@ -41,22 +51,22 @@ _MYSQL_OWN: Final = """table_schema NOT LIKE 'splitbrain_saved%'
     AND table_schema NOT IN ('information_schema', 'performance_schema', 'mysql', 'sys')"""
 _MYSQL_TABLES: Final = f"""SELECT table_schema, table_name, engine FROM information_schema.tables
     WHERE table_type IN ('BASE TABLE', 'SYSTEM VERSIONED') AND {_MYSQL_OWN}"""  # noqa: S608
-_MYSQL_GENERATED: Final = """SELECT column_name FROM information_schema.columns
-    WHERE table_schema = %s AND table_name = %s AND extra LIKE '%%auto_increment%%'"""
+_MYSQL_KEYS: Final = """SELECT column_name, column_key = 'PRI', extra LIKE '%%auto_increment%%'
+    FROM information_schema.columns WHERE table_schema = %s AND table_name = %s"""
 _MYSQL_LOCAL_ENGINES: Final = (
     "ARCHIVE", "ARIA", "BLACKHOLE", "CSV", "INNODB", "MEMORY", "MROONGA", "MRG_MYISAM", "MYISAM",
     "ROCKSDB", "TOKUDB",
 )  # fmt: skip
 """Any other engine, such as FEDERATED, CONNECT or SPIDER, may contact another server."""
-_REDIS_COMMANDS: Final[Mapping[bytes, tuple[tuple[Any, ...], str]]] = {
-    b"string": (("GET",), ""),
-    b"list": (("LRANGE", 0, -1), "LLEN"),
-    b"set": (("SMEMBERS",), "SCARD"),
-    b"hash": (("HGETALL",), "HLEN"),
-    b"zset": (("ZRANGE", 0, -1, "WITHSCORES"), "ZCARD"),
-    b"stream": (("XRANGE", "-", "+"), "XLEN"),
+_REDIS_COMMANDS: Final[Mapping[bytes, tuple[tuple[Any, ...], tuple[str, ...]]]] = {
+    b"string": (("GET",), ("key",)),
+    b"list": (("LRANGE", 0, -1), ()),
+    b"set": (("SMEMBERS",), ()),
+    b"hash": (("HGETALL",), ("key", "field")),
+    b"zset": (("ZRANGE", 0, -1, "WITHSCORES"), ("key", "member")),
+    b"stream": (("XRANGE", "-", "+"), ()),
 }
-"""For each type of key, the commands that read and count its entries."""
+"""For each type of key, the command that reads its entries, and the columns that identify one."""
 _NEVER_EXPIRES: Final = -1
 
 
@@ -102,26 +112,36 @@ def _read_postgres(server: ServerAccess) -> Tables:
 
 
 def _postgres_tables(server: ServerAccess, connection: Any, prefix: str) -> Tables:
-    psql: CountCommand = (
-        *("env", server.argument("password", "PGPASSWORD=")),
-        *("psql", "-h", server.argument("host"), "-p", server.argument("port")),
-        *("-U", server.argument("user"), "-d", connection.info.dbname, "-Atc"),
-    )
-    tables = {}
-    for schema, name, generated in connection.execute(_POSTGRES_TABLES).fetchall():
-        source = f"{quoted(schema)}.{quoted(name)}"
-        # Without ONLY, it would also read a foreign table that inherits from this one.
-        counting = f"SELECT count(*) FROM ONLY {source}"  # noqa: S608 - the names are quoted
-        table = TableRows(generated=frozenset(generated), count_command=(*psql, counting))
+    psql: Command = ("psql", Argument(server.service), "-XAtc")
+    if prefix:
+        psql = (
+            *("env", server.argument("password", "PGPASSWORD=")),
+            *("psql", "-h", server.argument("host"), "-p", server.argument("port")),
+            *("-U", server.argument("user"), "-d", connection.info.dbname, "-XAtc"),
+        )
+    foreign = connection.execute(_POSTGRES_FOREIGN).fetchall()
+    tables: Tables = {}
+    for *names, generated, key in connection.execute(_POSTGRES_TABLES).fetchall():
+        own_schema, own, schema, name = names
+        source = f"{quoted(own_schema)}.{quoted(own)}"
+        label = name if schema == "public" else f"{schema}.{name}"
+        target = quoted(name) if schema == "public" else f"{quoted(schema)}.{quoted(name)}"
+        # Without ONLY, a query also reads a foreign table that inherits from this one.
+        access = TableAccess("postgresql", psql, f"ONLY {target}" if foreign else target)
+        table = tables.setdefault(
+            TableName(server.service, prefix + label, "row"),
+            TableRows(key=tuple(key), generated=frozenset(generated), access=access),
+        )
         query = f"SELECT to_json(t.*)::text FROM ONLY {source} t LIMIT {ROWS_MAX + 1}"  # noqa: S608
         texts = connection.execute(query).fetchall()
-        if len(texts) > ROWS_MAX:
-            table.keep_only_count(connection.execute(counting).fetchone()[0])
+        if table.is_counted or table.rows.total() + len(texts) > ROWS_MAX:
+            counting = f"SELECT count(*) FROM ONLY {source}"  # noqa: S608 - the names are quoted
+            table.keep_only_count(
+                table.rows.total() + connection.execute(counting).fetchone()[0]
+            )
         else:
             table.rows.update(_row(json.loads(text)) for (text,) in texts)
-        label = name if schema == "public" else f"{schema}.{name}"
-        tables[TableName(server.service, prefix + label, "row")] = table
-    for schema, name in connection.execute(_POSTGRES_FOREIGN):
+    for schema, name in foreign:
         server.limits.add(f"the foreign table {prefix}{schema}.{name} in {server.service}")
     for schema, name, last in connection.execute(_POSTGRES_SEQUENCES):  # only to find gaps
         sequence = TableRows(Counter({(("id", last),): 1}), generated=frozenset({"id"}))
@@ -157,7 +177,7 @@ def _read_mysql(server: ServerAccess) -> Tables:
         connect_timeout=_TIMEOUT_S,
         read_timeout=_TIMEOUT_S,
     )
-    client: CountCommand = (
+    client: Command = (
         *("env", server.argument("password", "MYSQL_PWD=")),
         *("mysql", "-h", server.argument("host"), "-P", server.argument("port")),
         *("-u", server.argument("user"), "-Ne"),
@@ -170,9 +190,13 @@ def _read_mysql(server: ServerAccess) -> Tables:
                 server.limits.add(f"the {engine} table {schema}.{name} in {server.service}")
                 continue
             source = f"{quoted(schema, '`')}.{quoted(name, '`')}"
-            table = TableRows(count_command=(*client, f"SELECT count(*) FROM {source}"))  # noqa: S608
-            cursor.execute(_MYSQL_GENERATED, (schema, name))
-            table.generated = frozenset(column for (column,) in cursor.fetchall())
+            cursor.execute(_MYSQL_KEYS, (schema, name))
+            columns = cursor.fetchall()
+            table = TableRows(
+                key=tuple(column for column, is_key, _ in columns if is_key),
+                generated=frozenset(column for column, _, is_serial in columns if is_serial),
+                access=TableAccess("mysql", client, source),
+            )
             read_sql_table(cursor, source, table)
             tables[TableName(server.service, f"{schema}.{name}", "row")] = table
     return tables
@@ -191,23 +215,23 @@ def _read_redis(server: ServerAccess) -> Tables:
             server.limits.add(f"the keys in {server.service} that expire")
         number = database.removeprefix("db")
         url = urlsplit(server.url)._replace(path=f"/{number}").geturl()
+        redis_cli: Command = ("redis-cli", "--no-auth-warning", "-u", Argument(server.service))
+        if number != "0":
+            redis_cli += ("-n", number)
         with redis.Redis.from_url(url, socket_timeout=_TIMEOUT_S) as client:
             for key, kind, contents in _lasting_keys(client):
                 masked = mask_key(key[:NAME_BYTES_MAX])
                 label = masked if number == "0" else f"{number}/{masked}"
+                _, key_columns = _REDIS_COMMANDS[kind]
+                access = TableAccess("redis", redis_cli, glob_of(masked), kind.decode())
                 table = tables.setdefault(
-                    TableName(server.service, label, "entry"), TableRows()
+                    TableName(server.service, label, "entry"),
+                    TableRows(key=key_columns, access=access),
                 )
-                table.rows.update(_entries(kind, contents))
-                _, counting = _REDIS_COMMANDS[kind]
-                if counting and masked.encode() == key:
-                    redis_cli = (
-                        "redis-cli",
-                        "--no-auth-warning",
-                        "-u",
-                        Argument(server.service),
-                    )
-                    table.count_command = (*redis_cli, "-n", number, counting, masked)
+                if table.key != key_columns:  # the name stands for keys of several types
+                    table.key = ()
+                origin = (("key", value_of(key)),)
+                table.rows.update(origin + entry for entry in _entries(kind, contents))
     return tables
 
 
@@ -265,12 +289,11 @@ def _read_mongodb(server: ServerAccess) -> Tables:
                 continue
             for name in client[database].list_collection_names(filter={"type": "collection"}):
                 collection = client[database][name]
-                script = (
-                    f"db.getSiblingDB({json.dumps(database)})"
-                    f".getCollection({json.dumps(name)}).countDocuments()"
+                target = (
+                    f"db.getSiblingDB({json.dumps(database)}).getCollection({json.dumps(name)})"
                 )
-                mongosh = ("mongosh", "--quiet", Argument(server.service), "--eval", script)
-                table = TableRows(count_command=mongosh)
+                mongosh = ("mongosh", "--quiet", Argument(server.service), "--eval")
+                table = TableRows(key=("_id",), access=TableAccess("mongodb", mongosh, target))
                 documents = list(collection.find(limit=ROWS_MAX + 1))
                 if len(documents) > ROWS_MAX:
                     table.keep_only_count(collection.count_documents({}))

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
+
+from splitbrain.campaigns.sweep.states.values import Opaque
 
 ROWS_MAX: Final = 10_000
 """A larger table is only counted."""
 
-Value = str | int | float | bytes | None
+Value = str | int | float | bytes | Opaque | None
 Row = tuple[tuple[str, Value], ...]
 """Names of columns with their values. A row that is just one value has the column ""."""
 
@@ -41,7 +44,24 @@ class Argument(NamedTuple):
     suffix: str = ""
 
 
-CountCommand = tuple[str | Argument, ...]
+Command = tuple[str | Argument, ...]
+
+
+class TableAccess(NamedTuple):
+    """How a user's check can read a table.
+
+    Attributes:
+        client: the beginning of the command. For files, it is only their directory.
+        target: the table in the client's syntax, or a pattern for the names of keys or files.
+        key_type: the type of a key in Redis.
+        ending: the words that follow a query.
+    """
+
+    language: Literal["postgresql", "mysql", "sqlite", "mongodb", "redis", "files"]
+    client: Command
+    target: str
+    key_type: str = ""
+    ending: Command = ()
 
 
 @dataclass
@@ -49,14 +69,16 @@ class TableRows:
     """The contents of a table.
 
     Attributes:
+        key: the columns that identify a row, if there are any.
         generated: the columns that the server fills from a sequence.
-        count_command: prints the number of rows, if there is such a command.
+        access: is None if a check cannot read the table.
         is_counted: whether the values are unknown, so that all rows are empty.
     """
 
     rows: Counter[Row] = field(default_factory=Counter)
+    key: tuple[str, ...] = ()
     generated: frozenset[str] = frozenset()
-    count_command: CountCommand = ()
+    access: TableAccess | None = None
     is_counted: bool = False
 
     def keep_only_count(self, count: int) -> None:
@@ -92,3 +114,12 @@ def value_of(value: Any) -> Value:
 def quoted(identifier: str, quote: str = '"') -> str:
     """Return a name for use in SQL."""
     return quote + identifier.replace(quote, 2 * quote) + quote
+
+
+def glob_of(masked: str) -> str:
+    r"""Return a pattern for the names that a masked name stands for.
+
+    >>> glob_of("a[b]/?.txt")
+    'a\\[b\\]/*.txt'
+    """
+    return re.sub(r"[][*\\]", r"\\\g<0>", masked).replace("?", "*")

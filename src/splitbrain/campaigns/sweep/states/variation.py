@@ -1,29 +1,43 @@
-"""Learns what differs between attempts even without faults, and removes that from a change.
+"""Learns from equal attempts without faults what a legitimate change is, and what varies in it.
 
-Two rules apply. A column is compared as precisely as it has agreed in equal attempts. A table is
-*restless* if it has changed while the application was idle, or if equal attempts have added different
-numbers of rows. Only those kinds of its rows are compared that equal attempts have changed alike.
+Each row that all of them have changed becomes a pattern, in which only the differing parts are free.
+Other rows, and those that the idle application changes, are *noise*. If noise only updates rows, its
+fields are ignored. Otherwise the table is *restless*, and only the test's own rows in it are compared.
 """
 
 from __future__ import annotations
 
 import re
-from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Final
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
 
 from splitbrain.campaigns.sweep.states.changes import (
-    EXACT,
-    ONLY_PRESENCE,
-    PRECISIONS,
     ChangedRow,
     StateChange,
     TableChange,
+    fields_of,
 )
-from splitbrain.campaigns.sweep.states.tables import TableName, Value
+from splitbrain.campaigns.sweep.states.display import field_name
+from splitbrain.campaigns.sweep.states.matching import (
+    Features,
+    RowPattern,
+    aligned,
+    features_of,
+    similarity,
+    unmatched,
+)
+from splitbrain.campaigns.sweep.states.patterns import (
+    Constant,
+    VaryingField,
+    mismatches,
+    varying_fields,
+)
+from splitbrain.campaigns.sweep.states.tables import TableName
+from splitbrain.campaigns.sweep.states.values import FieldPath
 
-Rows = Mapping[ChangedRow, int]
-_UNCOMPARED: Final = ONLY_PRESENCE + 1
+_NOISE_SAMPLES_MAX: Final = 50
+_DIGIT: Final = re.compile(r"\d")
 
 
 class Dismissals:
@@ -51,6 +65,16 @@ class Dismissals:
         return bool(matching)
 
 
+class Expectation(NamedTuple):
+    """A legitimate change, and one of the attempts that have made it."""
+
+    sample: StateChange
+    rows: dict[TableName, list[RowPattern]]
+
+
+NOTHING: Final = Expectation(StateChange(), {})
+
+
 class Variation:
     """What can be compared.
 
@@ -59,8 +83,9 @@ class Variation:
         idle: the changes that the application has made by itself.
 
     Attributes:
+        expectations: one for each group.
+        once: that of the recordings.
         unread: the services whose data is unknown in some of these attempts.
-        stateful: the services whose work shows in data, so that their calls need not be counted.
     """
 
     def __init__(
@@ -69,111 +94,200 @@ class Variation:
         idle: Sequence[StateChange],
         dismissals: Dismissals,
     ) -> None:
-        self._groups = groups
+        self._recordings = groups[0]
         self._dismissals = dismissals
-        self._restless: dict[TableName, set[str]] = {}
+        self._noise: dict[TableName, list[ChangedRow]] = {}
+        self._drifting = defaultdict[TableName, set[FieldPath]](set)
+        self._free: dict[TableName, set[FieldPath]] = {}
         changes = [change for group in groups for change in group]
         self.unread = {service for change in changes for service in change.unread}
+        self.expectations = [Expectation(group[0], {}) for group in groups]
+        self.once = self.expectations[0]
         for name in {name for change in (*changes, *idle) for name in change.tables}:
-            idle_kinds = {row.kind for change in idle for row in _rows(change, name)}
-            totals = [{sum(_rows(each, name).values()) for each in group} for group in groups]
-            is_clock = any(name in change.tables for change in idle) and not any(
-                _rows(change, name) for change in changes
-            )  # only its times change
-            if idle_kinds or is_clock or any(len(total) > 1 for total in totals):
-                self._restless[name] = self._steady_kinds(name) - idle_kinds
-        self.stateful = {service for change in groups[0] for service in change.writers}
-        self.stateful |= {
+            self._learn(name, groups, idle)
+        self._stateful = {service for change in groups[0] for service in change.writers}
+        self._stateful |= {
             name.service
-            for name in groups[0][-1].tables
-            if name.unit != "call" and self.rows(groups[0][-1], name)
+            for name in self.once.rows
+            if name.unit != "call" and self.changes(name)
         }
-        self._precisions: dict[tuple[TableName, str, str | None], int] = {}
 
-    def _steady_kinds(self, name: TableName) -> set[str]:
-        steady, unsteady = set[str](), set[str]()
-        for group in self._groups:
-            counts = [_count_kinds(_rows(change, name)) for change in group]
-            for kind in {kind for count in counts for kind in count}:
-                is_steady = len({count.get(kind) for count in counts}) == 1
-                (steady if is_steady else unsteady).add(kind)
-        return steady - unsteady
+    def _learn(
+        self,
+        name: TableName,
+        groups: Sequence[Sequence[StateChange]],
+        idle: Sequence[StateChange],
+    ) -> None:
+        noise = [row for change in idle for row in table_of(change, name).rows]
+        is_restless = any(table_of(change, name).growth for change in idle)
+        for group, expectation in zip(groups, self.expectations, strict=True):
+            tables = [table_of(change, name) for change in group]
+            is_restless |= len({table.growth for table in tables}) > 1
+            expectation.rows[name], others = aligned([table.rows for table in tables])
+            noise += others
+        updated_keys = {row.key for row in noise if row.before is not None}
+        self._drifting[name] = _changed_paths(noise) - self._effects(name)
+        noise = [row for row in noise if row.key not in updated_keys]
+        if noise or is_restless:
+            self._noise[name] = noise
+            self._remove_noise(name, noise)
+        for pattern in self.once.rows[name]:  # this marks the patterns of ``dismiss`` as used
+            for column in pattern.row.fields:
+                self.is_dismissed(name, (column,))
+
+    def _remove_noise(self, name: TableName, noise: Sequence[ChangedRow]) -> None:
+        """Some noise is in every recording by chance. It differs from other noise only in numbers."""
+        kinds = {_kind(row) for row in noise}
+        for expectation in self.expectations:
+            expectation.rows[name] = [
+                pattern
+                for pattern in expectation.rows[name]
+                if _kind(pattern.row) not in kinds and not any(map(pattern.includes, noise))
+            ]
+        for expectation in self.expectations[1:]:
+            patterns = expectation.rows[name]
+            own = self.own_rows(name, [pattern.row for pattern in patterns], self.once)
+            expectation.rows[name] = [pattern for pattern in patterns if pattern.row in own]
+
+    def _effects(self, name: TableName) -> set[FieldPath]:
+        """Return the fields to which the test always gives the same value, in some row."""
+        effects = set()
+        for pattern in self._proven(name):
+            row = pattern.row
+            if row.sign > 0:
+                written = (
+                    _changed_paths([row]) if row.before else {(each,) for each in row.fields}
+                )
+                varying = {field.path for field in varying_fields(pattern.pattern)}
+                effects |= {path for path in written if not _is_within(path, varying)}
+        return effects
+
+    def _proven(self, name: TableName) -> Iterator[RowPattern]:
+        """Yield the patterns that have more than one sample."""
+        for expectation in self.expectations:
+            yield from (
+                each for each in expectation.rows.get(name, ()) if len(each.samples) > 1
+            )
 
     @property
     def restless(self) -> list[TableName]:
-        return sorted(name for name in self._restless if self.includes(name))
+        return sorted(name for name in self._noise if self.includes(name))
+
+    def is_restless(self, name: TableName) -> bool:
+        return name in self._noise
 
     def includes(self, name: TableName) -> bool:
-        """Whether a table is compared at all."""
-        is_redundant = name.unit == "call" and name.service in self.stateful
+        """Whether a table is compared at all. Calls count only if a service's work shows in no data."""
+        is_redundant = name.unit == "call" and name.service in self._stateful
         return not (
             self._dismissals.includes(name) or is_redundant or name.service in self.unread
         )
 
-    def is_incidental(self, name: TableName) -> bool:
-        """Whether the test leaves a table alone, and each start gives it other values."""
-        is_changed = any(_rows(change, name) for group in self._groups for change in group)
-        return (
-            not is_changed and len({each.beginnings.get(name) for each in self._groups[0]}) > 1
-        )
+    def changes(self, name: TableName) -> bool:
+        """Whether the test changes a table, other than in its varying fields."""
+        table = table_of(self.once.sample, name)
+        if table.is_counted:
+            return bool(table.growth) and not self.is_restless(name)
+        patterns = self.once.rows.get(name, ())
+        added = [pattern for pattern in patterns if pattern.row.sign > 0]
+        removed = [each.row._replace(sign=1) for each in patterns if each.row.sign < 0]
+        return any(unmatched(added, removed))
 
-    def rows(self, change: StateChange, name: TableName, kind: str | None = None) -> Rows:
-        """Return the rows that are compared, optionally only those of one kind."""
-        kinds = self._restless.get(name)
+    def own_rows(
+        self, name: TableName, rows: Sequence[ChangedRow], expected: Expectation
+    ) -> list[ChangedRow]:
+        """Leave out the rows that are closer to noise than to those that the test changes."""
+        if name not in self._noise:
+            return list(rows)
+        patterns = [*self.once.rows[name], *expected.rows.get(name, ())]
+        usual = [features_of(pattern.row.fields) for pattern in patterns]
+        noise = [features_of(row.fields) for row in self._noise[name][:_NOISE_SAMPLES_MAX]]
+
+        def is_own(row: ChangedRow) -> bool:
+            if any(pattern.includes(row) for pattern in patterns):
+                return True
+            features = features_of(row.fields)
+            return _closeness(features, usual) > _closeness(features, noise)
+
+        keys = {row.key for row in rows if row.key and is_own(row)}
+        return [row for row in rows if row.key in keys or (not row.key and is_own(row))]
+
+    def is_dismissed(self, name: TableName, path: FieldPath) -> bool:
+        columns = (field_name(path[:length]) for length in range(1, len(path) + 1))
+        return any(self._dismissals.includes(name, column) for column in columns if column)
+
+    def is_drifting(self, name: TableName, path: FieldPath) -> bool:
+        """Whether noise changes a field."""
+        return _is_within(path, self._drifting[name])
+
+    def is_free(self, name: TableName, path: FieldPath) -> bool:
+        """Whether a field varies in general, for a row that has no pattern of its own."""
+        if name not in self._free:
+            varying = {
+                field.path
+                for pattern in self._proven(name)
+                for field in varying_fields(pattern.pattern)
+                if field.is_whole
+            }
+            self._free[name] = (varying | self._initially_varying(name)) - self._effects(name)
+        return _is_within(path, self._free[name])
+
+    def _initially_varying(self, name: TableName) -> set[FieldPath]:
+        """Return the fields to which each start gives other values.
+
+        The samples of a large table may have different rows, so the hashes must also differ.
+        """
+        beginnings = [
+            each.beginnings[name] for each in self._recordings if name in each.beginnings
+        ]
+        samples = [
+            [ChangedRow(1, fields_of(row)) for row in each.sample] for each in beginnings
+        ]
+        patterns, _ = aligned(samples or [[]])
         return {
-            row: copies
-            for row, copies in _rows(change, name).items()
-            if (kinds is None or row.kind in kinds) and kind in (None, row.kind)
+            path
+            for pattern in patterns
+            for path, is_whole, _ in varying_fields(pattern.pattern)
+            if is_whole and len({each.hashes.get(str(path[0])) for each in beginnings}) > 1
         }
 
-    def precision(self, name: TableName, column: str, kind: str | None = None) -> int | None:
-        """Return how precisely a column is compared in the ``rows``, or None if it is not."""
-        key = name, column, kind
-        if key not in self._precisions:
-            usable = (precision for precision in PRECISIONS if self._agrees(*key, precision))
-            is_dismissed = self._dismissals.includes(name, column)
-            self._precisions[key] = _UNCOMPARED if is_dismissed else next(usable, _UNCOMPARED)
-        precision = self._precisions[key]
-        return None if precision == _UNCOMPARED else precision
-
-    def _agrees(self, name: TableName, column: str, kind: str | None, precision: int) -> bool:
-        for first, *others in self._groups:
-            expected = column_change(self.rows(first, name, kind), column, precision)
-            for other in others:
-                if column_change(self.rows(other, name, kind), column, precision) != expected:
-                    return False
-        return True
-
-    def shifted_ids(self, change: StateChange, expected: StateChange) -> set[Value]:
-        """Return the new IDs that gaps in sequences have changed."""
-        shifted = set[Value]()
-        for name in change.tables.keys() & expected.tables.keys() - self._restless.keys():
-            ids, usual = change.tables[name].new_ids, expected.tables[name].new_ids
-            if ids != usual and len(ids) == len(usual):
-                shifted |= ids
-        return shifted
+    def varying(self, name: TableName) -> set[VaryingField]:
+        """Return the fields of a table that are not compared in full."""
+        fields = {VaryingField(path) for path in self._drifting[name]}
+        fields |= {VaryingField(path) for path in self._initially_varying(name)}
+        for pattern in self._proven(name):
+            fields.update(varying_fields(pattern.pattern))
+        return fields
 
 
-def _rows(change: StateChange, name: TableName) -> Rows:
-    return change.tables.get(name, TableChange()).rows
+def table_of(change: StateChange, name: TableName) -> TableChange:
+    return change.tables.get(name) or TableChange()
 
 
-def _count_kinds(rows: Rows) -> dict[str, int]:
-    counts = Counter[str]()
-    for row, copies in rows.items():
-        counts[row.kind] += copies
-    return dict(counts)
+def _changed_paths(rows: Iterable[ChangedRow]) -> set[FieldPath]:
+    """Return the fields that the updates among these rows have changed."""
+    return {
+        mismatch.path
+        for row in rows
+        if row.before is not None
+        for mismatch in mismatches(Constant(row.before), row.fields)
+    }
 
 
-def columns_of(*row_sets: Iterable[ChangedRow]) -> list[str]:
-    return list({column: None for rows in row_sets for row in rows for column, _ in row.values})
+def _is_within(path: FieldPath, fields: set[FieldPath]) -> bool:
+    return any(path[:length] in fields for length in range(1, len(path) + 1))
 
 
-def column_change(rows: Rows, column: str, precision: int = EXACT) -> dict[str, int]:
-    """Return how many copies of each value a column has gained."""
-    counts = Counter[str]()
-    for row, copies in rows.items():
-        for name, value in row.values:
-            if name == column:
-                counts[value.texts[precision]] += copies
-    return {text: copies for text, copies in counts.items() if copies}
+def _kind(row: ChangedRow) -> Features:
+    """Return the words of a row that have no digit. A request has only a digest of those."""
+    return frozenset(
+        (path, part)
+        for path, part in features_of(row.fields)
+        if not (
+            isinstance(part, int | float) or (isinstance(part, str) and _DIGIT.search(part))
+        )
+    )
+
+
+def _closeness(features: Features, samples: Sequence[Features]) -> float:
+    return max((similarity(features, sample) for sample in samples), default=0.0)
