@@ -86,6 +86,24 @@ def test_the_summary_has_the_rate_and_the_cause_as_plain_text(
     assert not any(text in prose for text in ("```", "<img", "[link]", "://", "@someone"))
 
 
+def test_an_established_cause_replaces_the_faults_before_the_anomaly(
+    invoke, invalid_run: Path, tmp_path: Path
+) -> None:
+    diagnosis = Diagnosis(statement="needs a kill", established=True, needs=("kill",))
+    identity = subject_of(invalid_run).record.identity
+    write_record(invalid_run, FindingRecord(identity=identity, diagnosis=diagnosis))
+    result = json.loads((invalid_run / "result.json").read_text())
+    result["details"] = [
+        "  fault     paused",
+        "  sequence  a",
+        "  1.000 s  step",
+        "3 anomalies",
+    ]
+    (invalid_run / "result.json").write_text(json.dumps(result))
+    summary = (exported(invoke, invalid_run, tmp_path / "unpacked") / "summary.md").read_text()
+    assert f"{result['sentence']}\n  cause     needs a kill\n3 anomalies\n" in summary
+
+
 @pytest.mark.parametrize(
     ("flags", "message"),
     [

@@ -10,6 +10,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals
+from splitbrain.campaigns.hunt.tracking.records import Records
+from splitbrain.campaigns.shrink.merged_tests import add_merged_tests
 from splitbrain.campaigns.shrink.pytest_file import python_test
 from splitbrain.campaigns.subjects import subject_of
 from splitbrain.campaigns.verify import stored
@@ -22,6 +25,7 @@ from splitbrain.results.findings.record import (
     read_records,
     write_record,
 )
+from splitbrain.results.hunts import Cause, Finding
 from splitbrain.runner.catalog import make_system
 from tests.results.test_schema import strict_validator
 
@@ -188,6 +192,51 @@ def test_present_names_the_finding_and_not_a_more_harmful_one(invoke, verify):
     name = output["summary"].split()[1]
     assert name in first.symptoms
     assert name.replace("-", " ") in output["build"]["summary"]
+
+
+def test_a_merged_finding_is_gone_only_if_all_of_its_tests_pass(invoke, verify, finding):
+    build(bug="False", other="True")
+    invoke(*SIMULATION, 101)
+    runs = {"first": finding, "second": Path("store/latest").resolve()}
+    findings = {}
+    for name, run in runs.items():
+        measure(run, 5, 5)
+        subject = subject_of(run)
+        findings[name] = Finding(
+            id=name,
+            cause=Cause(subject.damage.symptoms[0], "linearizable", "register"),
+            spec=subject.run.spec,
+            directory=f"store/hunt/runs/register/{run.name}",
+            merged_into="first" if name == "second" else "",
+        )
+    Records(Path("store/hunt")).add(HuntTotals(findings=findings))
+    Path("store/hunt/runs").symlink_to("..")
+
+    build(bug="False", other="seed > 100")
+    output = verify("first", code=1)
+    assert runs["second"].name in output["summary"]
+    assert [test["verdict"] for test in output["tests"]] == ["gone", "present"]
+    build(bug="False", other="seed < 100")
+    assert "another symptom" in verify("first", code=1)["summary"]
+    build(bug="False")
+    assert verify("second", code=0)["summary"].startswith("GONE: all 2 tests")
+
+    path, calls = Path("test_first.py"), []
+    path.write_text("def test_first(splitbrain_verify): ...\n")
+    for _ in range(2):
+        add_merged_tests(path, [findings["second"]], lambda _: subject.catalog)
+    runpy.run_path(str(path))["test_no_second"](lambda _, **it: calls.append(it["seed"]))
+    assert (calls, path.read_text().count("def test_")) == ([101], 2)
+
+    shutil.rmtree(runs["second"])
+    assert verify("first", code=3)["reason"] == "missing-test"
+
+
+def test_an_unpacked_archive_reports_that_it_uses_its_own_plugin(invoke, finding):
+    (finding / "summary.md").touch()
+    assert "using the copy" not in invoke("verify", finding).output
+    Path("store.py").unlink()
+    assert "using the copy that was packed" in invoke("verify", finding).output
 
 
 def test_shrinking_links_each_run_to_the_first_one(invoke, finding):

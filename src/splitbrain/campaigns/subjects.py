@@ -11,9 +11,15 @@ from splitbrain.campaigns.replay import stored_catalog, stored_run
 from splitbrain.checkers.verdict import Result
 from splitbrain.errors import RequestError
 from splitbrain.results.findings.damage import Damage, damages_of
-from splitbrain.results.findings.identity import Identity
-from splitbrain.results.findings.lookup import hunt_finding, run_directory
+from splitbrain.results.findings.identity import Identity, is_crash
+from splitbrain.results.findings.lookup import (
+    hunt_finding,
+    merged_findings,
+    read_findings,
+    run_directory,
+)
 from splitbrain.results.findings.record import FindingRecord, read_records, record_of
+from splitbrain.results.hunts import Finding
 from splitbrain.results.runs import StoredRun
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.checking.evaluation import stored_verdict
@@ -58,6 +64,12 @@ def locate(finding: str, store: Path, kind: str = "") -> tuple[Path, str]:
     return directory, kind or found.symptom
 
 
+def merged_into(finding: str, store: Path) -> list[Finding]:
+    """Return the findings that were merged into the one that an argument names."""
+    located = hunt_finding(finding, store)
+    return merged_findings(located[1], read_findings(located[0])) if located else []
+
+
 def subject_of(directory: Path, load: Sequence[str] = (), kind: str = "") -> Subject:
     """Return the finding of a run that has this kind of anomaly, or else its most harmful one.
 
@@ -76,7 +88,8 @@ def subject_of(directory: Path, load: Sequence[str] = (), kind: str = "") -> Sub
     damage = next((each for each in damages if not kind or kind in each.names), None)
     for record in read_records(directory):  # a shrunk run may have another of its symptoms
         if damage is None and kind in (*record.identity.symptoms, *record.identity.effects):
-            damage = record.identity.find(damages)
+            similar = [each for each in damages if is_crash(each.symptoms[0]) == is_crash(kind)]
+            damage = record.identity.find(similar)
     if damage is None:
         names = dict.fromkeys(name.partition(":")[0] for d in damages for name in d.symptoms)
         raise RequestError(

@@ -84,10 +84,12 @@ def command(
     """
     import msgspec
 
+    from splitbrain.campaigns.shrink.merged_tests import add_merged_tests
     from splitbrain.campaigns.shrink.stored import shrink_subject
-    from splitbrain.campaigns.subjects import locate, subject_of
+    from splitbrain.campaigns.subjects import locate, merged_into, subject_of
     from splitbrain.results.stored_sweeps import reject_sweep
 
+    merged = [] if kind else merged_into(finding, store)
     directory, kind = locate(finding, store, kind)
     reject_sweep(directory, "shrink")
     subject = subject_of(directory, load, kind)
@@ -102,6 +104,8 @@ def command(
         subject, store, seconds=60 * minutes, attempts=attempts, progress=progress, kind=kind
     )
     live.clear()
+    if merged:
+        add_merged_tests(result.test, merged, lambda _: subject.catalog)
     shrunk = result.shrunk
     is_real = not shrunk.spec.is_simulated  # then the returned run has reproduced the anomaly
     if as_json:
@@ -126,6 +130,7 @@ def command(
             click.echo(f"cause   {visible(result.diagnosis.statement)}")
             for question in result.diagnosis.unsettled:
                 click.echo(f"open    {visible(question)}")
-            command = shlex.join(("splitbrain", "verify", str(result.finished.directory)))
+            target = finding if merged else str(result.finished.directory)
+            command = shlex.join(("splitbrain", "verify", target))
             click.echo(f"next    {command}")
     exit_with(0 if result.failed or is_real else 4)

@@ -27,6 +27,8 @@ from splitbrain.results.verdict_text import anomaly_text, verdict_text
 _STEPS_MAX: Final = 40
 _OMITTED_MAX: Final = 3
 _LINE_MAX: Final = 1000
+_LABEL: Final = re.compile(r"  ([a-z]+) |\S")
+_PRECEDING_FAULTS: Final = ("fault", "nearby", "sequence")
 _NOT_KEPT: Final = (
     "The run has no configuration or data of its nodes. They are not kept for existing servers, "
     "for a valid run, or by earlier versions of splitbrain."
@@ -67,7 +69,7 @@ class BugReport(msgspec.Struct, frozen=True, kw_only=True):
 def summary(report: BugReport) -> str:
     run = report.run
     bands = with_leaders(bands_of(run.history, run.faults), run.events, run.spec.nodes)
-    verdict = _verdict_lines(report, bands)
+    verdict = _with_cause(_verdict_lines(report, bands), _record_of(report))
     sections = {
         "Versions": _versions(run),
         "Configuration": _configuration(report),
@@ -103,14 +105,34 @@ def _verdict_lines(report: BugReport, bands: Sequence[Application]) -> list[str]
     return [text.sentence, *text.details]
 
 
+def _record_of(report: BugReport) -> FindingRecord | None:
+    if report.subject is None:
+        return None
+    identity = Identity.of(report.subject)
+    return next((each for each in report.records if each.identity.overlaps(identity)), None)
+
+
+def _with_cause(verdict: list[str], record: FindingRecord | None) -> list[str]:
+    """Replace the faults that merely preceded the anomaly by an established cause."""
+    if not (record and record.diagnosis and record.diagnosis.established):
+        return verdict
+    cause = f"  {'cause':10}{record.diagnosis.statement}"
+    lines, label = verdict[:1], ""
+    for line in verdict[1:]:
+        if match := _LABEL.match(line):  # other lines continue the previous one
+            label = match[1] or ""
+        if label not in _PRECEDING_FAULTS:
+            lines.append(line)
+        elif cause not in lines:
+            lines.append(cause)
+    return lines
+
+
 def _finding(report: BugReport) -> Iterator[str]:
     rate = cause = "not measured"
-    if report.subject is not None:
-        identity = Identity.of(report.subject)
-        for record in report.records:
-            if record.identity.overlaps(identity):
-                rate = f"{record.rate} repeated runs" if record.rate.tried else rate
-                cause = record.diagnosis.statement if record.diagnosis else cause
+    if record := _record_of(report):
+        rate = f"{record.rate} repeated runs" if record.rate.tried else rate
+        cause = record.diagnosis.statement if record.diagnosis else cause
     yield f"- Failure rate: {rate}"
     yield f"- Cause: {escape(cause)}"
     if others := [each.symptoms[0] for each in report.damages if each != report.subject]:

@@ -119,6 +119,8 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             to 12.
         id: the name by which `verify`, `shrink`, `known` and `export` accept the finding.
         signature: the symptoms by which other runs are recognized as this finding.
+        own_signature: if other findings were merged into it, the symptoms of its own test. Those
+            findings keep their own tests.
         workloads: the workloads in which it occurred.
         steps: the first lines of the evidence.
         rate: how often its test failed again. Unlike `failed` and `tried`, this omits the first
@@ -162,6 +164,7 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     recurrences: int = 0
     merged_into: str = ""
     known: bool = False
+    own_signature: Identity | None = None
 
     @property
     def is_open(self) -> bool:
@@ -178,6 +181,11 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def pattern(self) -> Identity:
         """``signature``, or else the one that the cause implies."""
         return self.signature or Identity(symptoms=(self.symptom,))
+
+    @property
+    def own_part(self) -> Finding:
+        """This finding without the symptoms of those that were merged into it."""
+        return msgspec.structs.replace(self, signature=self.own_signature or self.signature)
 
     @property
     def repetitions(self) -> Counts:

@@ -6,6 +6,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
+from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals
 from splitbrain.campaigns.hunt.request import HuntRequest
 from splitbrain.campaigns.hunt.tracking.records import Records
 from splitbrain.campaigns.hunt.workers.tasks import Report
@@ -95,20 +96,71 @@ def test_an_unspecific_anomaly_does_not_merge_two_bugs(tmp_path, position):
     assert len(hunt_with(tmp_path, *runs, (UNORDERED,)).findings) == 2
 
 
-@pytest.mark.parametrize(("other_need", "count"), [("power", 1), ("pause", 2)])
-def test_findings_with_the_same_established_cause_are_merged(tmp_path, other_need, count):
-    class Diagnosing(Failing):
-        def start(self, task):
-            super().start(task)
-            if isinstance(task, Report):
-                need = "power" if task.spec.seed == 1 else other_need
-                diagnosis = Diagnosis(statement=need, established=True, needs=(need,))
-                value = replace(self.reply.value, diagnosis=diagnosis)
-                self.reply = replace(self.reply, value=value)
+class Diagnosing(Failing):
+    """Shrinking keeps the seed, and establishes that seed 1 needs a power loss."""
 
-    workers = Diagnosing(lambda spec: {1: (LOST,), 2: (crash("gap"),)}.get(spec.seed, ()))
-    result, _ = hunt(tmp_path, workers, nemesis=("power", "pause"))
+    def __init__(self, by_seed, other_need="power"):
+        super().__init__(lambda spec: by_seed.get(spec.seed, ()))
+        self.other_need = other_need
+
+    def start(self, task):
+        super().start(task)
+        if isinstance(task, Report):
+            need = "power" if task.spec.seed == 1 else self.other_need
+            diagnosis = Diagnosis(statement=need, established=True, needs=(need,))
+            value = replace(self.reply.value, shrunk=task.small, diagnosis=diagnosis)
+            self.reply = replace(self.reply, value=value)
+
+
+FAULTS = ("power", "pause")
+
+
+@pytest.mark.parametrize(
+    ("other", "other_need", "count"),
+    [(STALE, "power", 1), (STALE, "pause", 2), (crash("gap"), "power", 2)],
+)
+def test_findings_with_the_same_cause_are_merged_unless_only_one_is_a_crash(
+    tmp_path, other, other_need, count
+):
+    result, _ = hunt(
+        tmp_path, Diagnosing({1: (LOST,), 2: (other,)}, other_need), nemesis=FAULTS
+    )
     assert len(result.findings) == count
+
+
+def test_a_known_finding_is_not_merged_into_a_new_one(tmp_path):
+    known = (KnownFinding(id="old", system="minitikv", symptoms=("stale-read",)),)
+    hunt(tmp_path, Diagnosing({2: (STALE,)}), nemesis=FAULTS)
+    hunt(tmp_path, Diagnosing({1: (LOST,), 3: (STALE,)}), nemesis=FAULTS, known=known)
+    assert not any(each.merged_into for each in Records(tmp_path).read().findings.values())
+
+
+@pytest.mark.parametrize("remaining", [{}, {1: (LOST,)}, {2: (STALE,)}])
+def test_a_merged_finding_is_gone_only_if_all_of_its_tests_pass(tmp_path, remaining):
+    first, _ = hunt(tmp_path, Diagnosing({1: (LOST,), 2: (STALE,)}), nemesis=FAULTS)
+    (finding,) = first.findings
+    assert (finding.spec.seed, finding.own_part.pattern.symptoms) == (1, ("lost-write",))
+
+    workers = Diagnosing({})
+    # Only the shrunk test of the remaining bug fails, and no new run does.
+    workers.anomalies_in = lambda spec: remaining.get(spec.seed, ()) * (spec.nemesis == FAULTS)
+    if 2 in remaining:  # the first test also tries this seed
+        workers.anomalies_in = lambda spec: (
+            (STALE,) * (spec.seed == 2 and len(workers.tasks) > 9)
+        )
+    result, _ = hunt(tmp_path, workers, seconds=1)
+    assert [each.spec.seed for each in result.findings] == list(remaining)
+    assert result.exit_code == len(remaining)
+
+
+def test_a_moved_hunt_has_the_new_paths_of_its_runs(tmp_path):
+    (finding,) = hunt_with(tmp_path / "new", (LOST,)).findings
+    finding = replace(finding, id="a", directory="old/runs/set/1", test="old/runs/set/1/t.py")
+    run = tmp_path / "new/runs/set/1"
+    run.mkdir(parents=True)
+    Records(tmp_path / "new").add(HuntTotals(findings={"a": finding}))
+    finding = Records(tmp_path / "new").read().findings["a"]
+    assert (finding.directory, finding.test) == (str(run), str(run / "t.py"))
 
 
 def test_a_later_hunt_keeps_the_id_even_if_the_first_test_no_longer_fails(tmp_path):

@@ -272,6 +272,7 @@ class Hunt:
         for reply in replies:
             self._handle_reply(reply)
         self._triage.report_open_cases()
+        self._triage.complete_test_files()
         for failure in self._policy.unconfirmed():
             report = f"\nreport  {failure.directory}/report.html" if failure.directory else ""
             self._reporter.complain(

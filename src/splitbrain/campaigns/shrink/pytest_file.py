@@ -51,6 +51,7 @@ def python_test(
     is_invalid: bool = True,
     identity: Identity | None = None,
     original: TestSpec | None = None,
+    passes: int = 0,
 ) -> str:
     """Return the source of a test that fails for as long as the system has the bug.
 
@@ -64,6 +65,7 @@ def python_test(
         is_invalid: whether the verdict is invalid, instead of unknown.
         identity: the finding. Without it, any failure fails the test.
         original: the test from which ``spec`` was shrunk.
+        passes: a fixed number of passes, for a test whose rate is unknown.
     """
     name = file_name(kind).removesuffix(".py")
     docstring = _docstring(without_verdict(verdict, INVALID if is_invalid else UNKNOWN))
@@ -82,13 +84,13 @@ def python_test(
 
     runs = f"{passes_needed(rate)} {'further seeds' if spec.is_simulated else 'runs'}"
     lines = [f"def {name}(splitbrain_verify):", *docstring]
-    lines += call(
-        spec,
-        f"The bug is gone with {CONFIDENCE:.0%} confidence once {runs} have passed.",
-        [f"failure_rate=({rate.failed}, {rate.tried}),  # {rate} runs failed"]
-        if rate.tried
-        else [],
-    )
+    comment = f"The bug is gone with {CONFIDENCE:.0%} confidence once {runs} have passed."
+    rule = []
+    if rate.tried:
+        rule = [f"failure_rate=({rate.failed}, {rate.tried}),  # {rate} runs failed"]
+    elif passes:
+        comment, rule = "The failure rate of this test was not measured.", [f"passes={passes},"]
+    lines += call(spec, comment, rule)
     if original is not None:
         comment = (
             "A change of timing can hide the bug from that test, so its original runs too."

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import signal
 import subprocess
@@ -52,7 +53,7 @@ class Repetition:
 
     Attributes:
         words: its arguments, starting with ``pytest`` or ``splitbrain``.
-        directory: where the sweep ran, or None if that is not recorded or does not exist here.
+        directory: the project in which it runs, or None if that is not recorded or does not exist here.
     """
 
     words: tuple[str, ...]
@@ -61,6 +62,9 @@ class Repetition:
     @property
     def is_pytest(self) -> bool:
         return self.words[0] == "pytest"
+
+    def of_attempt(self, steps: Sequence[str]) -> Repetition:
+        return Repetition(tuple(_with_attempt(self.words, steps)), self.directory)
 
 
 def repetition_of(path: Path) -> Repetition:
@@ -96,9 +100,23 @@ def repetition_of(path: Path) -> Repetition:
     if not _is_repeat_command(words):
         problem = f"not a command that repeats an attempt: {visible(shlex.join(words))}"
         raise MalformedFile(sweep / SWEEP_FILE, None, problem)
-    directory = Path(record.working_directory)
-    is_usable = directory.is_absolute() and directory.is_dir()
-    return Repetition(tuple(words), directory if is_usable else None)
+    return Repetition(tuple(words), _project_of(sweep, Path(record.working_directory), words))
+
+
+def _project_of(sweep: Path, recorded: Path, words: Sequence[str]) -> Path | None:
+    """Return where a sweep ran, or where that project was moved or copied together with the sweep."""
+    if not recorded.is_absolute():
+        return None
+    sweep, exists = sweep.resolve(), recorded.is_dir()
+    names = [word.partition("::")[0].rpartition("=")[2] for word in words[1:]]
+    for parent in sweep.parents:
+        is_moved = not exists or is_sweep(recorded / sweep.relative_to(parent))
+        has_files = any(
+            os.path.isfile(parent / name) for name in names if not os.path.isabs(name)
+        )
+        if is_moved and has_files:
+            return parent
+    return recorded if exists else None
 
 
 def _without_failure(path: Path, record: SweepRecord) -> str:

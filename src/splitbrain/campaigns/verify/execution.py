@@ -128,6 +128,7 @@ class Verification:
         earlier: how often the test failed with the bug. With an old build, its runs are used instead.
         original: the new build with the test from which this one was shrunk. It runs once the
             shrunk test has passed often enough or cannot tell, and must pass as well.
+        passes: a fixed number of passes that suffices, regardless of the failure rate.
         is_measured: whether the new build's counts suffice. Until then, runs continue even if the
             answer is known.
 
@@ -144,17 +145,20 @@ class Verification:
         *,
         confidence: float,
         original: Build | None = None,
+        passes: int = 0,
         is_measured: Callable[[Counts], bool] = lambda _: True,
     ) -> None:
         self.identity = identity
         self.new, self.old = Arm(new), Arm(old) if old else None
         self.original = Arm(original) if original else None
         self._earlier, self._confidence, self._is_measured = earlier, confidence, is_measured
+        self._passes = passes
 
     @property
     def decision(self) -> Decision:
         rate = self.old.counts(self.identity) if self.old else self._earlier
-        return self.new.decide(self.identity, Decision(rate, self._confidence))
+        decision = Decision(rate, self._confidence, passes=self._passes)
+        return self.new.decide(self.identity, decision)
 
     @property
     def answer(self) -> Answer:

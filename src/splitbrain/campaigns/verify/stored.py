@@ -14,15 +14,18 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.campaigns.replay import stored_catalog
-from splitbrain.campaigns.subjects import locate, subject_of
+from splitbrain.campaigns.subjects import locate, merged_into, subject_of
 from splitbrain.campaigns.verify.attempts import AttemptBuild
 from splitbrain.campaigns.verify.execution import Verification
+from splitbrain.campaigns.verify.merged import combined
 from splitbrain.campaigns.verify.runs import RunBuild
 from splitbrain.campaigns.verify.trials import Build
+from splitbrain.contracts.postmortem import POSTMORTEM
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.signals import Signals
 from splitbrain.errors import HostError, MalformedFile, PluginError, RequestError
 from splitbrain.results.findings.confidence import Counts, chance_of_passes
+from splitbrain.results.findings.decision import merged_passes
 from splitbrain.results.findings.identity import Identity
 from splitbrain.results.findings.record import (
     FindingRecord,
@@ -49,6 +52,7 @@ _REASONS: Final[dict[Reason, str]] = {
     "old-build-passes": "the old build does not show the finding either",
     "error": "the test does not run",
     "interrupted": "the verification was interrupted",
+    "changed-calls": "the attempt passes, but the application's calls have changed",
 }
 
 
@@ -103,14 +107,35 @@ class _Plan(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def verify(request: VerifyRequest, display: Display) -> VerifyOutput:
-    """Repeat the test of a finding until there is an answer, or none is possible.
+    """Repeat the tests of a finding until there is an answer, or none is possible.
 
     Raises:
         RequestError: the request is malformed, or names no finding.
         BrokenBuild, CannotError: a build cannot run the test.
     """
-    began_s = time.monotonic()
+    end_s = time.monotonic() + request.seconds
     path, kind = locate(request.finding, request.store, request.kind)
+    merged = [] if request.kind else merged_into(request.finding, request.store)
+    outputs = [_verify_test(path, kind, request, display)]
+    if not merged:
+        return outputs[0]
+    missing = []
+    for finding in merged:
+        if outputs[-1].verdict == "present" or outputs[-1].reason in ("interrupted", "error"):
+            break
+        path = Path(finding.directory)
+        if not (finding.directory and is_run(path)):
+            missing.append(finding)
+            continue
+        rest = replace(request, seconds=end_s - time.monotonic())
+        outputs.append(_verify_test(path, finding.symptom, rest, display, is_merged=True))
+    return combined(outputs, missing)
+
+
+def _verify_test(
+    path: Path, kind: str, request: VerifyRequest, display: Display, *, is_merged: bool = False
+) -> VerifyOutput:
+    began_s = time.monotonic()
     signals = Signals(own_process=True)
 
     def show_progress(_state: object = None) -> None:
@@ -132,6 +157,9 @@ def verify(request: VerifyRequest, display: Display) -> VerifyOutput:
     else:
         plan = _run_plan(path, kind, request, display, signals, show_progress)
     display.note("finding", ", ".join(plan.record.identity.symptoms))
+    passes = 0
+    if is_merged and not plan.old:
+        passes = merged_passes(plan.record.rate, is_simulated=plan.is_simulated)
     verification = Verification(
         plan.record.identity,
         plan.record.rate,
@@ -139,12 +167,35 @@ def verify(request: VerifyRequest, display: Display) -> VerifyOutput:
         plan.old,
         confidence=request.confidence,
         original=plan.original,
+        passes=passes,
         is_measured=partial(_is_measured, plan, request.runs_min),
     )
     with _keeping_latest(request.store), signals.campaign():
         reason = verification.run(request.seconds, is_interrupted)
         recorded = _save(plan, verification, display)
-    return _output(plan, verification, reason, recorded, time.monotonic() - began_s)
+    output = _output(plan, verification, reason, recorded, time.monotonic() - began_s)
+    if passes:
+        limit = (
+            f"{plan.directory} has no measured failure rate, so {passes} passes of it suffice"
+        )
+        return replace(output, limits=(limit,))
+    if isinstance(plan.new, AttemptBuild) and plan.new.has_other_calls:
+        return _with_changed_calls(output, plan.new)
+    return output
+
+
+def _with_changed_calls(output: VerifyOutput, build: AttemptBuild) -> VerifyOutput:
+    output = replace(output, sweep_command=build.sweep_command or None)
+    if build.has_one_fault:
+        limit = (
+            "the calls have changed since the sweep; the fault was repeated at each occurrence of "
+            "its call, but at no other call"
+        )
+        return replace(output, limits=(limit,))
+    if output.verdict != "gone":
+        return output
+    summary = f"CANNOT TELL: {_REASONS['changed-calls']}"
+    return replace(output, verdict="unknown", reason="changed-calls", summary=summary)
 
 
 def _is_measured(plan: _Plan, runs_min: int, counts: Counts) -> bool:
@@ -180,6 +231,12 @@ def _run_plan(
     plugins = stored_plugins(path) if is_run(path) else ()
     with _loading():
         subject = subject_of(path, request.new.load or plugins, kind)
+    for plugin in () if request.new.load else plugins:
+        if Path(plugin).resolve().is_relative_to(path.resolve() / POSTMORTEM):
+            display.note(
+                "note",
+                f"using the copy that was packed with the run, {plugin}; --load selects yours",
+            )
     path, record, original = _chosen_test(path, subject.record, request.uses_shrunk, display)
     display.note("test", str(path))
     stored = read_spec(path / "spec.json")

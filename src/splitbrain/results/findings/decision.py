@@ -18,6 +18,14 @@ ORIGINAL_PASSES: Final = 3
 """A shrunk test can miss the bug after any change of timing, so its original must pass this often."""
 
 
+def merged_passes(rate: Counts, *, is_simulated: bool) -> int:
+    """Return a fixed number of passes for the test of a merged finding, or 0 if its rate decides.
+
+    On real nodes, a test without a measured rate would take most of a verification's time.
+    """
+    return 0 if rate.tried or is_simulated else ORIGINAL_PASSES
+
+
 class Decision:
     """The outcomes of a repeated test, and what they show about one finding.
 

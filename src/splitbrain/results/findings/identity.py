@@ -7,6 +7,7 @@ from typing import Literal
 
 import msgspec
 
+from splitbrain.checkers.kinds import NODE_CRASH
 from splitbrain.checkers.verdict import INVALID, VALID, Result
 from splitbrain.results.findings.confidence import Counts
 from splitbrain.results.findings.damage import Damage
@@ -76,6 +77,10 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         )
         is_decided = all(part.verdict in (VALID, INVALID) for part in result.checkers.values())
         return "passed" if is_harmless and is_decided else "other"
+
+
+def is_crash(symptom: str) -> bool:
+    return symptom.partition(":")[0] == NODE_CRASH
 
 
 def counts_of(outcomes: Iterable[Outcome]) -> Counts:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path, PurePath
 from typing import Final
 
@@ -42,7 +42,7 @@ def hunt_finding(argument: str, store: Path) -> tuple[Path, Finding] | None:
     hunt = store / "hunt" if argument == path.name else path.parent
     if path.exists() or not (hunt / HUNT_FILE).is_file():
         return None
-    by_name = {finding.key: finding for finding in _findings(hunt)}
+    by_name = {finding.key: finding for finding in read_findings(hunt)}
     finding = by_name.get(path.name)
     if finding is None:
         raise RequestError(
@@ -51,6 +51,31 @@ def hunt_finding(argument: str, store: Path) -> tuple[Path, Finding] | None:
     while finding.merged_into in by_name:
         finding = by_name.pop(finding.merged_into)
     return hunt, finding
+
+
+def merged_findings(finding: Finding, findings: Iterable[Finding]) -> list[Finding]:
+    """Return the findings that were merged into this one, directly or not. Each has its own test."""
+    others = [each for each in findings if each.key != finding.key]
+    direct = [each for each in others if each.merged_into == finding.key]
+    return [part for each in direct for part in (each.own_part, *merged_findings(each, others))]
+
+
+def relocated(finding: Finding, hunt: Path) -> Finding:
+    """Correct the paths of a finding whose hunt's directory has been moved."""
+
+    def current(directory: str) -> str:
+        return str(run_directory(directory, hunt) or directory)
+
+    test = PurePath(finding.test)
+    return msgspec.structs.replace(
+        finding,
+        directory=current(finding.directory),
+        test=finding.test and str(PurePath(current(str(test.parent)), test.name)),
+        examples=tuple(
+            msgspec.structs.replace(run, directory=current(run.directory))
+            for run in finding.examples
+        ),
+    )
 
 
 def run_directory(directory: str, hunt: Path) -> Path | None:
@@ -67,11 +92,11 @@ def with_record(finding: Finding, hunt: Path) -> Finding:
     directory = run_directory(finding.directory, hunt)
     if directory is None:
         return finding
-    record = record_of(directory, finding.pattern)
+    record = record_of(directory, finding.own_part.pattern)
     is_better = not finding.spec.is_simulated and record.rate.tried > finding.repetitions.tried
     return msgspec.structs.replace(
         finding,
-        signature=finding.signature and record.identity,
+        signature=finding.signature and finding.signature + record.identity,
         rate=record.rate if is_better else finding.rate,
         diagnosis=record.diagnosis or finding.diagnosis,
     )
@@ -79,7 +104,7 @@ def with_record(finding: Finding, hunt: Path) -> Finding:
 
 def stored_rate(finding: Finding, hunt: Path) -> Counts:
     directory = run_directory(finding.directory, hunt)
-    return Counts() if directory is None else record_of(directory, finding.pattern).rate
+    return record_of(directory, finding.own_part.pattern).rate if directory else Counts()
 
 
 def store_record(finding: Finding, hunt: Path) -> None:
@@ -87,22 +112,23 @@ def store_record(finding: Finding, hunt: Path) -> None:
     directory = run_directory(finding.directory, hunt)
     if directory is None:
         return
-    record = record_of(directory, finding.pattern)
+    record = record_of(directory, finding.own_part.pattern)
     if not finding.spec.is_simulated and finding.repetitions.tried > record.rate.tried:
         record = msgspec.structs.replace(record, rate=finding.repetitions)
     write_record(directory, record)
 
 
-def _findings(hunt: Path) -> list[Finding]:
+def read_findings(hunt: Path) -> list[Finding]:
     path = hunt / HUNT_FILE
     try:
-        return list(decode_record(path.read_bytes(), _Findings).findings.values())
+        findings = decode_record(path.read_bytes(), _Findings).findings
     except OSError as error:
         raise HostError(f"cannot read {path}: {error.strerror}") from error
     except msgspec.MsgspecError as error:
         raise MalformedFile(path, None, f"not a valid hunt record: {error}") from error
+    return [relocated(finding, hunt) for finding in findings.values()]
 
 
 def _choices(hunt: Path) -> str:
-    names = [argument_of(each, hunt) for each in _findings(hunt) if not each.merged_into]
+    names = [argument_of(each, hunt) for each in read_findings(hunt) if not each.merged_into]
     return f"Choose from {', '.join(names)}" if names else "That hunt has no findings"

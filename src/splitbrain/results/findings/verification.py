@@ -12,7 +12,15 @@ from splitbrain.results.findings.decision import Answer
 from splitbrain.results.findings.identity import Identity
 from splitbrain.results.text import plural, visible
 
-Reason = Literal["budget", "undecided", "old-build-passes", "error", "interrupted"]
+Reason = Literal[
+    "budget",
+    "undecided",
+    "old-build-passes",
+    "error",
+    "interrupted",
+    "missing-test",
+    "changed-calls",
+]
 
 
 class OtherFinding(msgspec.Struct, frozen=True, kw_only=True):
@@ -62,6 +70,20 @@ class BuildRuns(msgspec.Struct, frozen=True, kw_only=True):
     other_findings: tuple[OtherFinding, ...]
 
 
+class VerifiedTest(msgspec.Struct, frozen=True, kw_only=True):
+    """The answer for one test of a finding into which others were merged.
+
+    Attributes:
+        test: the directory of the run that was repeated.
+        verdict: `present`, `gone` or `unknown`.
+        summary: the first line of the answer for this test alone.
+    """
+
+    test: str
+    verdict: Answer
+    summary: str
+
+
 class VerifyOutput(msgspec.Struct, frozen=True, kw_only=True):
     """The output of `verify --json`.
 
@@ -84,6 +106,11 @@ class VerifyOutput(msgspec.Struct, frozen=True, kw_only=True):
             test, or if its directory no longer exists.
         recorded: the failure rate that was saved for later verifications, or null.
         seconds: the wall-clock time.
+        tests: if other findings were merged into this one, the answer for each test that was
+            repeated. The other fields describe the test that decided the verdict.
+        limits: further ways in which the runs could have missed the bug.
+        sweep_command: the command for the whole sweep if the application's calls have changed, or
+            null.
     """
 
     verdict: Answer
@@ -101,6 +128,9 @@ class VerifyOutput(msgspec.Struct, frozen=True, kw_only=True):
     original: BuildRuns | None
     recorded: Counts | None
     seconds: float
+    tests: tuple[VerifiedTest, ...] = ()
+    limits: tuple[str, ...] = ()
+    sweep_command: str | None = None
 
 
 def percent(share: float) -> str:
@@ -156,6 +186,10 @@ def _evidence(output: VerifyOutput) -> Iterator[tuple[str, str]]:
         if output.original_test and not original:
             risk = "a shrunk test can miss the bug after a change of timing"
             yield "limit", f"{risk}, and its original no longer exists: {output.original_test}"
+    for limit in output.limits if output.verdict != "present" else ():
+        yield "limit", limit
+    for test in output.tests:
+        yield "test", f"{test.test}: {test.summary}"
     for label, runs in (("problem", build), ("problem", original), ("old", old)):
         if runs and runs.problem:
             yield label, runs.problem
@@ -210,7 +244,11 @@ def _advice(output: VerifyOutput) -> Iterator[tuple[str, str]]:
     has_others = output.build.other_findings or (
         output.original and output.original.other_findings
     )
-    if output.verdict == "gone" and has_others:
+    if output.sweep_command:
+        yield "next", f"run the whole sweep: {output.sweep_command}"
+    elif output.reason == "missing-test":
+        yield "next", "continue the hunt, which repeats every test of the finding"
+    elif output.verdict == "gone" and has_others:
         yield "next", "read the reports of the other findings, which may have the same cause"
     elif output.reason == "budget":
         left = plural(output.passes_left or 1, "more run")

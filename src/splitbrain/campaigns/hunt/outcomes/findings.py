@@ -291,8 +291,10 @@ def _merge_findings(older: Finding, newer: Finding) -> Finding:
     signature = older.signature or newer.signature
     if older.signature and newer.signature:
         signature = older.signature + newer.signature
+    has_parts = older.own_signature or newer.own_signature
     return msgspec.structs.replace(
         best,
+        own_signature=best.own_part.pattern if has_parts else None,
         runs=older.runs + newer.runs,
         after_s=min(older.after_s, newer.after_s),
         first_seen=min(older.first_seen, newer.first_seen),

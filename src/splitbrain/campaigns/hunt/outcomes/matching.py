@@ -9,6 +9,7 @@ from itertools import count
 from splitbrain.campaigns.hunt.outcomes.findings import Failure, is_violation
 from splitbrain.checkers.kinds import NODE_CRASH
 from splitbrain.results.findings.diagnosis import could_meet
+from splitbrain.results.findings.identity import is_crash
 from splitbrain.results.findings.known import KnownFinding
 from splitbrain.results.hunts import Finding
 from splitbrain.runner.catalog import builtin
@@ -32,7 +33,12 @@ def matching(failure: Failure, findings: Iterable[Finding]) -> list[Finding]:
 
 
 def have_same_cause(finding: Finding, other: Finding) -> bool:
-    """Whether experiments have shown that both need the same faults, on the same role."""
+    """Whether experiments have shown that both need the same faults, on the same role.
+
+    Unrelated bugs often need the same fault, so that does not suffice if only one of them is a crash.
+    """
+    if is_crash(finding.symptom) != is_crash(other.symptom):
+        return False
     causes = _cause(finding), _cause(other)
     return _scope(finding) == _scope(other) and None not in causes and causes[0] == causes[1]
 

@@ -54,7 +54,6 @@ class OpenCase(msgspec.Struct, kw_only=True, eq=False):
     Attributes:
         run: a run of this hunt that shows the finding, if there is one.
         needs_only_report: whether the finding is neither shrunk nor repeated to measure its rate.
-        is_dropped: whether it needs no further task, because it has become part of another finding.
         ends_early: whether the failed run was set to end at its first violation.
         reruns: the number of runs that have repeated it so far.
     """
@@ -62,7 +61,6 @@ class OpenCase(msgspec.Struct, kw_only=True, eq=False):
     finding: Finding
     run: RunResult | None = None
     needs_only_report: bool = False
-    is_dropped: bool = False
     ends_early: bool = False
     reruns: int = 0
 

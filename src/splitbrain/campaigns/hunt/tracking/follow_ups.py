@@ -59,11 +59,7 @@ class FollowUps:
 
     def take_finished(self) -> list[OpenCase]:
         """Remove and return the cases that need no further task, or have no time for one."""
-        finished = [
-            case
-            for case in self._waiting()
-            if case.is_dropped or self._policy.follow_up(case) is None
-        ]
+        finished = [case for case in self._waiting() if self._policy.follow_up(case) is None]
         self.cases = [case for case in self.cases if case not in finished]
         return finished
 
@@ -74,7 +70,7 @@ class FollowUps:
         allowed_s = self._allowed_s(running_tasks) if is_searching else inf
         proposals = []
         for case in self._waiting():
-            follow_up = None if case.is_dropped else self._policy.follow_up(case, allowed_s)
+            follow_up = self._policy.follow_up(case, allowed_s)
             if follow_up is not None:
                 proposals.append((follow_up, case))
         # Confirmations come first, and within each group, the most harmful finding.

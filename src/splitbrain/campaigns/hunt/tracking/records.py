@@ -31,7 +31,7 @@ from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.env.nesting import decode_record
 from splitbrain.env.removal import remove_directory
 from splitbrain.errors import HostError, MalformedFile, NewerStore
-from splitbrain.results.findings.lookup import HUNT_FILE, run_directory
+from splitbrain.results.findings.lookup import HUNT_FILE, relocated, run_directory
 from splitbrain.results.hunt_entries import entry_of
 from splitbrain.results.hunt_page import (
     Campaign,
@@ -90,13 +90,15 @@ class Records:
                     "use a different --directory"
                 )
             # The addition merges the findings to which earlier versions gave separate keys.
-            return HuntTotals() + msgspec.convert(raw, HuntTotals, str_keys=True)
+            total = HuntTotals() + msgspec.convert(raw, HuntTotals, str_keys=True)
         except msgspec.MsgspecError as error:
             problem = (
                 f"not a valid hunt record: {error}. Fix the file, or use a different "
                 "--directory"
             )
             raise MalformedFile(self.file, None, problem) from error
+        findings = {key: relocated(it, self.directory) for key, it in total.findings.items()}
+        return msgspec.structs.replace(total, findings=findings)
 
     def add(self, new_knowledge: HuntTotals) -> HuntTotals:
         """Merge new results into the file, and return the combined results of all hunts.

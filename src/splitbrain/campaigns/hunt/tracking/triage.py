@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
+from pathlib import Path
 
 from msgspec.structs import replace
 
@@ -34,10 +35,13 @@ from splitbrain.campaigns.hunt.tracking.rechecks import Rechecks, repeated_spec
 from splitbrain.campaigns.hunt.tracking.state import HuntState
 from splitbrain.campaigns.hunt.workers.tasks import Reply, Run, Task, command_of
 from splitbrain.campaigns.shrink.execution import SmallRun
+from splitbrain.campaigns.shrink.merged_tests import add_merged_tests
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.errors import SplitbrainError
 from splitbrain.results.findings.damage import STUCK
 from splitbrain.results.findings.known import KnownFinding, covers, related
+from splitbrain.results.findings.lookup import merged_findings
 from splitbrain.results.hunts import Finding, Shrunk
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
@@ -90,27 +94,32 @@ class Triage:
         """Update the finding of an earlier hunt, and return the run's other failures."""
         if finding.key not in self._rechecks:  # it has been merged into another one
             return failures
-        outcome = outcome_of(finding, task, reply, failures)
+        tested = self._rechecks.tested(finding.key)
+        outcome = outcome_of(tested, task, reply, failures)
         answer = self._rechecks.add(finding, task.spec, outcome)
-        if answer == "unknown" and task.spec.is_simulated and finding.key in self._postponed:
+        postponed = self._postponed.get(finding.key)
+        is_replaceable = postponed and postponed.finding.pattern.overlaps(tested.pattern)
+        if answer == "unknown" and task.spec.is_simulated and is_replaceable:
             answer = "gone"  # its seed no longer fails, so the new failure is the better test
         if answer == "unknown":
             passes = self._rechecks.passes(finding.key)
             self._state.add_earlier(replace(finding, runs=0, last_seen=_today(), passes=passes))
             return failures
         self._rechecks.end(finding.key)
-        postponed = self._postponed.pop(finding.key, None)
+        self._postponed.pop(finding.key, None)
         finding = replace(finding, runs=1, last_seen=_today(), passes=0)
         if answer == "gone" and postponed is not None:
             self._reopen(postponed, finding)
         elif answer == "gone":
             self._record(replace(finding, gone=_today()))
             self._report_finding(replace(finding, gone=_today()))
-        elif task.spec.is_simulated and task.spec.seed != repeated_spec(finding).seed:
-            # Its own seed no longer fails, so this failure reopens it with a new test.
+        elif tested.key != finding.key or (
+            task.spec.is_simulated and task.spec.seed != repeated_spec(finding).seed
+        ):
+            # Its own test no longer fails, so this failure reopens it with a new test.
             self._record(replace(finding, runs=0, gone=_today()))
         else:
-            same = next(failure for failure in failures if failure.shows(finding))
+            same = next(failure for failure in failures if failure.shows(tested))
             self._record(replace(finding, signature=same.finding.signature))
             self._note_if_new(finding.key, same)
             self._begin_case(OpenCase(finding=finding))
@@ -204,6 +213,7 @@ class Triage:
                 shown,
                 runs=new.runs,
                 examples=new.examples,
+                own_signature=earlier.own_signature and shown.own_part.pattern,
                 signature=new.signature,
                 workloads=new.workloads,
                 last_seen=new.last_seen,
@@ -220,11 +230,22 @@ class Triage:
             self.new.add(key)
 
     def _merge(self, finding: Finding, *, into: Finding) -> None:
-        """Make one finding a part of another. The better of their tests remains."""
+        """Make one finding a part of another. Each keeps its own test."""
         if finding.key == into.key or finding.gone:
             return
         own = self._state.own.findings.get(finding.key)
-        self._record(replace(finding, id=into.id, runs=own.runs if own else 0, last_seen=""))
+        self._record(
+            replace(
+                into,
+                runs=own.runs if own else 0,
+                own_signature=into.own_part.pattern,
+                signature=into.pattern + finding.pattern,
+                examples=finding.examples,
+                workloads=finding.workloads,
+                after_s=finding.after_s,
+                first_seen=finding.first_seen,
+            )
+        )
         merged = replace(finding, runs=0, merged_into=into.id)
         self._record(merged)
         if finding.key in self.new:
@@ -234,7 +255,7 @@ class Triage:
             self._postponed.pop(finding.key, None)
         for case in self._follow_ups.cases:
             if case.finding.key == finding.key:
-                case.is_dropped = True
+                case.needs_only_report = True
         if own is not None:
             self._reporter.finding(merged)
 
@@ -248,7 +269,7 @@ class Triage:
         self._state.add(HuntTotals(processor_s=reply.processor_s))
         for case in self._follow_ups.end(task.number):
             if isinstance(task, Run) or isinstance(reply.value, Shrunk | SmallRun):
-                signature = self._state.total.findings[case.finding.key].signature
+                signature = self._state.total.findings[case.finding.key].own_part.signature
                 case.finding = replace(case.finding, signature=signature)
                 case.update(task, reply, failures)
                 continue
@@ -267,6 +288,7 @@ class Triage:
         return key in self.reported or key in followed
 
     def _begin_case(self, case: OpenCase) -> None:
+        case.finding = case.finding.own_part  # shrinking must not switch to a merged finding
         self._follow_ups.cases.append(case)
         self._show_progress()  # this announces it before any less harmful finding
         self.report_finished_cases()
@@ -291,11 +313,25 @@ class Triage:
         if finding.merged_into:
             return
         self._reporter.finding(finding)
+        if finding.key not in self.new:
+            return  # a known finding must not share its symptoms with a new one
         for other in tuple(self._state.own.findings.values()):
             is_candidate = other.is_open and other.key in self.new and other.key != finding.key
             if is_candidate and have_same_cause(finding, other):
                 self._merge(finding, into=other)
                 break
+
+    def complete_test_files(self) -> None:
+        """Add the tests of merged findings to the pytest files of this hunt's findings."""
+        findings = self._state.total.findings
+        for key in self._state.own.findings:
+            finding, merged = findings[key], merged_findings(findings[key], findings.values())
+            if not (finding.is_open and finding.test and merged):
+                continue
+            try:
+                add_merged_tests(Path(finding.test), merged, self._catalogs.of)
+            except SplitbrainError as error:
+                self._reporter.complain(f"the test of {key} is incomplete: {error}")
 
 
 def _today() -> str:
