@@ -106,6 +106,9 @@ def test_a_lead_names_the_difference_and_its_harm():
 
 def test_gaps_in_sequences_and_dismissed_columns_are_no_leads():
     assert not leads(0, first_id=2)
+    links = [change_of({}, {"links": [{"id": n, "slug": "abc"[n]}]}) for n in (1, 1, 2)]
+    comparison, deviation = compare(links[:2], links[2])
+    assert (deviation, comparison.variation.after_gaps) == (None, {"db:links.slug"})
     assert leads(0, first_id=2, stock=2) == leads(0, stock=2)
     assert not leads(0, status="retried", dismiss=["orders.status"])
     assert not leads(0, ok=False, orders=0, stock=0, dismiss=["db:ledger"])
@@ -261,6 +264,38 @@ def test_a_crash_may_leave_a_temporary_file_but_must_not_destroy_another():
     assert harms({"wallet": b"open\n"}) == [("lost", ("web", "other", "line"))]
 
 
+def test_a_temporary_file_is_not_mistaken_for_one_with_a_random_name():
+    def attempt(schedule, *names, **keywords):
+        files = {f"uploads/{name}": b"one\ntwo\n" for name in names}
+        return outcome(schedule, files_change({}, files), **keywords)
+
+    recordings = [attempt(NO_FAULTS, name) for name in ("0a1b2c3d4e5f", "9f8e7d6c5b4a")]
+    comparison = StateComparison(recordings, Dismissals(()))
+
+    def harm(*names, ok):
+        deviation = comparison.deviation(attempt(FAULT, *names, ok=ok, has_restart=True))
+        return deviation and deviation.differences[0].harm
+
+    assert harm("tmp3x7k", ok=False) is harm("tmp3x7k", "aa11bb22cc33", ok=True) is None
+    assert harm("tmp3x7k", ok=True) == "lost"
+    assert harm("aa11bb22cc33", "dd44ee55ff66", ok=True) == "duplicate"
+
+
+def test_a_file_with_one_line_of_json_may_get_a_second():
+    once = [files_change({}, {"ledger": b'{"cents": 5}\n'})] * 2
+    twice = files_change({}, {"ledger": b'{"cents": 5}\n' * 2})
+    assert rows_of(once, twice) == [("new lines of web:ledger with cents=5", "0", "2", "1")]
+
+
+def test_a_word_beside_the_name_of_a_secret_is_hidden():
+    def changed(secret):
+        return files_change({"conf": b"password = old"}, {"conf": b"password = " + secret})
+
+    assert rows_of([changed(b"hunter")] * 2, changed(b"swordfish")) == [
+        ("a part of web:conf", "<3 characters>", "<9 characters>", "<6 characters>")
+    ]
+
+
 def test_a_file_that_has_moved_without_its_record_is_partial():
     before = {"blobs/1a2b": b"text", "index": b"old"}
     once = outcome(NO_FAULTS, files_change(before, {"blobs/3c4d": b"text", "index": b"new"}))
@@ -269,7 +304,7 @@ def test_a_file_that_has_moved_without_its_record_is_partial():
     )
     ((deviation,),) = StateComparison([once, moved], Dismissals(())).leads()
     assert deviation.differences[0].harm == "partial"
-    assert [each.table.name for each in deviation.applied] == ["blobs/?"]
+    assert {each.table.name for each in deviation.applied} == {"blobs/?"}
 
 
 def test_a_deletion_that_stops_halfway_is_partial_and_a_clock_is_ignored():

@@ -12,7 +12,7 @@ from splitbrain.campaigns.sweep.calls import AttemptSchedule
 from splitbrain.campaigns.sweep.planning.failed_starts import faults_cause
 from splitbrain.campaigns.sweep.searching.confirming import ExaminedLead, LeadExaminer
 from splitbrain.campaigns.sweep.searching.trials import SweepTrials
-from splitbrain.campaigns.sweep.states.differences import NAME_LENGTH_MAX
+from splitbrain.campaigns.sweep.states.differences import short_name
 from splitbrain.campaigns.sweep.states.display import field_name, is_hidden
 from splitbrain.campaigns.sweep.states.leads import StateComparison
 from splitbrain.campaigns.sweep.states.side_by_side import SideBySide
@@ -21,11 +21,11 @@ from splitbrain.campaigns.sweep.states.tables import TableName
 from splitbrain.campaigns.sweep.states.variation import Variation
 from splitbrain.results.runs import write_bytes
 from splitbrain.results.sweeps import Lead
-from splitbrain.results.text import and_list, plural, shorten_middle
+from splitbrain.results.text import and_list, plural
 
 _NAMED_MAX: Final = 3
 _DIFFERENCES_MAX: Final = 20
-_MASKED_FIELDS: Final = (("file", "path"), ("entry", "key"))
+_MASKED_FIELDS: Final = (("file", "path"), ("line", "path"), ("entry", "key"))
 """The name of the table already shows that these vary."""
 
 
@@ -128,9 +128,7 @@ def _cause(schedule: AttemptSchedule) -> str:
 
 
 def _names(names: Sequence[str], quote: str = "") -> str:
-    shown = [
-        f"{quote}{shorten_middle(name, NAME_LENGTH_MAX)}{quote}" for name in names[:_NAMED_MAX]
-    ]
+    shown = [f"{quote}{short_name(name)}{quote}" for name in names[:_NAMED_MAX]]
     if len(names) > _NAMED_MAX:
         shown.append(f"{len(names) - _NAMED_MAX} more")
     return and_list(shown)
@@ -140,7 +138,7 @@ def _remarks(trials: SweepTrials, comparison: StateComparison) -> Iterator[tuple
     """State what has been compared, and what has not."""
     variation = comparison.variation
     tables = sorted(name for name in variation.once.rows if variation.includes(name))
-    changed = [name for name in tables if variation.changes(name)]
+    changed = comparison.effects()
     if changed:
         names = list(dict.fromkeys(map(str, changed)))
         yield "compared", f"the state after each attempt; the test changes {_names(names)}"
@@ -169,6 +167,10 @@ def _remarks(trials: SweepTrials, comparison: StateComparison) -> Iterator[tuple
         yield "unread", f"the data of {service}{when} ({reason})"
     if restless := list(dict.fromkeys(map(str, variation.restless))):
         omissions.insert(0, f"what varies by itself in {_names(restless)}")
+    if shifted := sorted(variation.after_gaps):
+        omissions.append(
+            f"what may derive from IDs after a gap in a sequence, in {_names(shifted)}"
+        )
     if restarted := sorted(set(map(str, comparison.after_restarts))):
         omissions.append(f"what restarts added or changed in {_names(restarted)}")
     touched = {name for change in changes for name in change.tables if variation.includes(name)}

@@ -10,12 +10,12 @@ from splitbrain.campaigns.sweep.states.display import field_name, is_public, val
 from splitbrain.campaigns.sweep.states.matching import RowPattern
 from splitbrain.campaigns.sweep.states.pairing import FieldDifference, TablePairing, Tolerance
 from splitbrain.campaigns.sweep.states.tables import TableAccess, TableName
-from splitbrain.campaigns.sweep.states.values import FieldPath, number_of
+from splitbrain.campaigns.sweep.states.values import FieldPath, field_at, number_of, words_of
 from splitbrain.campaigns.sweep.states.variation import Expectation, Variation, table_of
 from splitbrain.results.sweeps import HARMS, Harm
 from splitbrain.results.text import count, plural, shorten_middle
 
-NAME_LENGTH_MAX: Final = 60
+_NAME_LENGTH_MAX: Final = 60
 _COUNTED_ROWS_MAX: Final = 50
 """If more rows differ, only the table's growth is shown."""
 
@@ -132,9 +132,13 @@ def _harm(actual: float, usual: float) -> Harm:
     return "duplicate" if actual / usual > 1 else "lost"
 
 
+def short_name(name: str) -> str:
+    return shorten_middle(name.replace("\n", "\\n"), _NAME_LENGTH_MAX)
+
+
 def _subject(table: TableName, column: str = "") -> str:
     name = f"{table.name}.{column}" if column else table.name
-    return f"`{shorten_middle(name, NAME_LENGTH_MAX)}` in {table.service}"
+    return f"`{short_name(name)}` in {table.service}"
 
 
 def units_of(table: TableName) -> str:
@@ -222,14 +226,23 @@ def _value_differences(
             key=lambda description: HARMS.index(description[0]),
         )
         text = f"{_subject(table, column)} {text}"
+        if others := len({id(member.row) for member in members}) - 1:
+            unit = table.unit if others == 1 else units_of(table)
+            text += f", and differs in {count(others)} other {unit}"
         yield StateDifference(harm, table, column, text, fields=members)
 
 
 def label_of(table: TableName, row: ChangedRow, path: FieldPath) -> str:
-    """Return the names that may show a field to be private. In a map, they include its key."""
-    names = [value for _, value in row.key if isinstance(value, str)]
-    if path[:1] in (("",), ("value",), ("member",)):
-        names.append(table.name)
+    """Return the texts that may show a field to be private, and end with its name.
+
+    A column such as ``value`` gets its meaning from its row and table, and a word from its text.
+    """
+    context: list[object] = [value for _, value in row.key]
+    if not path or path[0] in ("", "member") or str(path[0]).endswith("value"):
+        context += [table.name, *row.fields.values()]
+    elif isinstance(text := field_at(row.fields, path), str) and len(words_of(text)) > 1:
+        context.append(text)
+    names = [each for each in context if isinstance(each, str)]
     return " ".join([*names, *map(str, path)])
 
 

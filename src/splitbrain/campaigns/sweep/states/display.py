@@ -21,7 +21,7 @@ _SHORT_NUMBER: Final = re.compile(r"-?\d{1,7}(?:\.\d{1,4})?")
 _IDENTIFIER: Final = re.compile(r"[A-Za-z]{1,16}(?:[_-][A-Za-z]{1,16})?")
 _SENSITIVE: Final = re.compile(
     r"pass|secret|token|credential|(?:api|access|private|session).?key|salt|hash|name|mail|phone"
-    r"|address|street|zip|postal|birth|card|iban|salary|(?<![a-z])(?:pwd?|pin|otp|cv[cv]|ssn)(?![a-z])",
+    r"|login|auth(?!or)|(?<!status_)code|address|street|zip|postal|birth|card|iban|salary|(?<![a-z])(?:pwd?|pin|otp|cv[cv]|ssn)(?![a-z])",
     re.IGNORECASE,
 )
 _ENUMERATION: Final = re.compile(r"(?:state|status|type|kind)$", re.IGNORECASE)
@@ -51,6 +51,8 @@ def is_public(value: Tree, label: str) -> bool:
     if not isinstance(value, str | int | float) or _SENSITIVE.search(label):
         return False
     text = str(value)
+    if label.split()[-1:] == ["key"] and ":" in text:  # the name of a key in Redis
+        return all(is_public(part, "") for part in text.split(":"))
     if _SHORT_NUMBER.fullmatch(text):
         return True
     is_name = not (text.islower() or text.isupper() or _ENUMERATION.search(label))

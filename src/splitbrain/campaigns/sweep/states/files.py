@@ -77,8 +77,13 @@ def changed_files(
                 continue
             value: Value = value_of(contents)
             if isinstance(value, str) and "\0" not in value:
-                if json_document(value) is None:
-                    lines = Counter[Row]((("", line),) for line in value.splitlines())
+                is_one_line = (
+                    value.find("\n") == len(value) - 1
+                )  # JSON Lines may get further ones
+                if is_one_line or json_document(value) is None:
+                    lines = Counter[Row](
+                        (("path", path), ("", line)) for line in value.splitlines()
+                    )
                     _add(
                         tables,
                         TableName(service, name, "line"),

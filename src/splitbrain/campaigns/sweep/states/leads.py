@@ -15,7 +15,11 @@ from splitbrain.campaigns.sweep.calls import NO_FAULTS, AttemptSchedule
 from splitbrain.campaigns.sweep.planning.verdict import Finished
 from splitbrain.campaigns.sweep.states.changes import StateChange
 from splitbrain.campaigns.sweep.states.differences import StateDifference, differences
-from splitbrain.campaigns.sweep.states.naming import random_names, with_masked_names
+from splitbrain.campaigns.sweep.states.naming import (
+    random_names,
+    with_masked_names,
+    without_temporary_files,
+)
 from splitbrain.campaigns.sweep.states.tables import Command, TableName
 from splitbrain.campaigns.sweep.states.variation import (
     NOTHING,
@@ -119,6 +123,11 @@ class StateComparison:
     def _masked(self, change: StateChange) -> StateChange:
         return with_masked_names(change, self._masks, self._stable_names)
 
+    def effects(self) -> list[TableName]:
+        """Return the tables in which the absence of the test's changes would be noticed."""
+        absences = differences(self.variation, NOTHING.sample, self.variation.once)
+        return sorted({difference.table for difference in absences})
+
     def traces(self, outcome: AttemptOutcome) -> list[StateDifference]:
         """Return how an attempt differs from a recording."""
         return self._differences(outcome, self.variation.once)
@@ -198,6 +207,9 @@ class StateComparison:
         A crash leaves temporary files behind, and a start writes by itself.
         """
         change, is_startup = self._masked(outcome.change), outcome.schedule.is_startup
+        if outcome.has_restart:
+            change, names = without_temporary_files(change, self.variation.once.rows)
+            self.after_restarts |= names
         kept = []
         for each in differences(self.variation, change, expected, has_other_start=is_startup):
             if (

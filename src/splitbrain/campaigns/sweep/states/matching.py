@@ -113,7 +113,7 @@ def unmatched(
 ) -> tuple[list[RowPattern], list[ChangedRow]]:
     """Give each pattern a row of its own, and return the patterns and rows that remain."""
     remaining = dict(enumerate(rows))
-    indexes: dict[tuple[str, ...], dict[str, list[int]]] = {}
+    indexes: dict[tuple[str, ...], dict[tuple[object, ...], list[int]]] = {}
     missing = []
     for pattern in sorted(patterns, key=_freedom):
         columns = _constant_columns(pattern.pattern)
@@ -136,15 +136,16 @@ def _freedom(pattern: RowPattern) -> int:
 
 
 def _constant_columns(pattern: Pattern) -> tuple[str, ...]:
-    """Only texts are indexed, because equal numbers and objects can be written differently."""
+    """Lists and objects cannot be indexed."""
     columns: dict[str, Tree] = {}
     if isinstance(pattern, Fields):
         common = pattern.common.items()
         columns = {name: each.sample for name, each in common if isinstance(each, Constant)}
     elif isinstance(pattern.sample, dict):
         columns = pattern.sample
-    return tuple(name for name, value in columns.items() if isinstance(value, str))
+    return tuple(name for name, value in columns.items() if not isinstance(value, list | dict))
 
 
-def _index_key(row: ChangedRow, columns: Sequence[str]) -> str:
-    return repr([row.sign, *(row.fields.get(column) for column in columns)])
+def _index_key(row: ChangedRow, columns: Sequence[str]) -> tuple[object, ...]:
+    values = (row.fields.get(column) for column in columns)
+    return row.sign, *(None if isinstance(value, list | dict) else value for value in values)

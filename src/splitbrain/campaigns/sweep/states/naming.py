@@ -1,16 +1,19 @@
-"""Finds the names of keys and files that are random, although they look like words."""
+"""Learns from the recordings which names of keys and files belong together."""
 
 from __future__ import annotations
 
 import dataclasses
 import re
 from collections import Counter
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
 from splitbrain.campaigns.sweep.states.changes import StateChange
+from splitbrain.campaigns.sweep.states.matching import RowPattern
+from splitbrain.campaigns.sweep.states.patterns import matches, pattern_of
 from splitbrain.campaigns.sweep.states.tables import TableName, glob_of
 
+_NUMBER: Final = re.compile(r"\d+")
 _PART: Final = re.compile(r"[^\W_]+|\?")
 
 
@@ -50,3 +53,43 @@ def with_masked_names(
         else:
             masked.add(mask, table)
     return masked
+
+
+def without_temporary_files(
+    change: StateChange, usual: Mapping[TableName, Sequence[RowPattern]]
+) -> tuple[StateChange, set[TableName]]:
+    """Remove the new files that only share a mask with the usual ones. Also return their tables."""
+    temporary = set()
+    for name, table in change.tables.items():
+        if name.unit != "file":
+            continue
+        patterns = [*usual.get(name, ()), *usual.get(name._replace(unit="line"), ())]
+        kinds = {tuple(str(row.fields["path"]) for row in each.samples) for each in patterns}
+        for row in table.rows:
+            path = str(row.fields["path"])
+            is_new = row.sign > 0 and row.before is None
+            if is_new and kinds and not any(_resembles(path, paths) for paths in kinds):
+                temporary.add((name.service, path))
+    kept = dataclasses.replace(change, tables=dict(change.tables), sizes=change.sizes.copy())
+    names = set()
+    for name, table in change.tables.items():
+        if not temporary or name.unit not in ("file", "line"):
+            continue
+        rows = [
+            row for row in table.rows if (name.service, row.fields["path"]) not in temporary
+        ]
+        if removed := len(table.rows) - len(rows):
+            kept.tables[name] = dataclasses.replace(
+                table, rows=rows, growth=table.growth - removed
+            )
+            kept.sizes[name] -= removed
+            names.add(name)
+    return kept, names
+
+
+def _resembles(path: str, samples: Sequence[str]) -> bool:
+    """Whether a path has the stable parts and length of the samples, or differs only in numbers."""
+    if _NUMBER.sub("0", path) == _NUMBER.sub("0", samples[0]):
+        return True
+    lengths = set(map(len, samples))
+    return matches(pattern_of(samples), path) and (len(lengths) > 1 or len(path) in lengths)

@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from splitbrain.campaigns.sweep.states.changes import ChangedRow
+from splitbrain.campaigns.sweep.states.display import field_name
 from splitbrain.campaigns.sweep.states.matching import RowPattern, closest_pairs, unmatched
 from splitbrain.campaigns.sweep.states.patterns import Constant, Mismatch, mismatches
 from splitbrain.campaigns.sweep.states.tables import TableName
@@ -24,6 +25,8 @@ from splitbrain.campaigns.sweep.states.values import (
 )
 from splitbrain.campaigns.sweep.states.variation import Variation
 
+_ORIGINS_MAX: Final = 50
+"""Among more removed rows without a key, the earlier version of a row is not sought."""
 _DIGITS: Final = re.compile(r"(\d{1,18})")
 
 
@@ -116,7 +119,7 @@ class TablePairing:
         for row in (actual, expected):
             if row.sign < 0:
                 return row.fields
-        if actual.key or not self._earlier:
+        if actual.key or not 0 < len(self._earlier) <= _ORIGINS_MAX:
             return actual.before
         ((_, position),) = closest_pairs([actual.fields], [row.fields for row in self._earlier])
         return self._earlier[position].fields
@@ -136,29 +139,36 @@ class TablePairing:
             is_unproven = len(expected.samples) == 1 and (
                 is_empty(mismatch.actual) == is_empty(mismatch.expected) or mismatch.is_part
             )
-            if not (
+            if (
                 variation.is_dismissed(name, path)
                 or variation.is_drifting(name, path)
                 or (is_unproven and variation.is_free(name, path))
                 or path[0] in self._tolerance.columns
-                or (not is_omitted_update and self._is_shifted(actual.row, mismatch))
             ):
+                continue
+            if not is_omitted_update and self._is_shifted(actual.row, mismatch):
+                variation.after_gaps.add(f"{name}.{field_name(path)}".rstrip("."))
+            else:
                 yield mismatch
 
     def _is_shifted(self, row: ChangedRow, mismatch: Mismatch) -> bool:
-        """Whether gaps in sequences explain a difference.
+        """Whether gaps in sequences may explain a difference.
 
-        A new row may have a number that is derived from an ID. An update only refers to one.
+        An update only refers to a new ID. A new row may also have a number with an offset from one,
+        or a code of the usual length that encodes it.
         """
         shifts = self._tolerance.shifts
-        if not shifts or isinstance(mismatch.actual, dict | list):
+        _, actual, expected, *_ = mismatch
+        if not shifts or isinstance(actual, dict | list):
             return False
-        actual, expected = (_DIGITS.split(str(each)) for each in mismatch[1:3])
-        if actual[::2] != expected[::2]:
-            return False
-        numbers = zip(map(int, actual[1::2]), map(int, expected[1::2]), strict=True)
+        is_new = row.before is None and (bool(row.key) or not self._earlier)
+        parts, usual_parts = _DIGITS.split(str(actual)), _DIGITS.split(str(expected))
+        if parts[::2] != usual_parts[::2]:
+            is_text = isinstance(actual, str) and isinstance(expected, str)
+            return is_new and is_text and len(str(actual)) == len(str(expected))
+        numbers = zip(map(int, parts[1::2]), map(int, usual_parts[1::2]), strict=True)
         pairs = {(one, other) for one, other in numbers if one != other}
-        if row.before is not None or (self._earlier and not row.key):
+        if not is_new:
             return pairs.issubset(shifts)
         gaps = {one - other for one, other in shifts}
         return all(one - other in gaps for one, other in pairs)

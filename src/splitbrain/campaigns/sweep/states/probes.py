@@ -225,6 +225,10 @@ def _redis_pipelines(difference: StateDifference, access: TableAccess) -> Iterat
     for row, *_ in difference.fields[:1]:
         names = [parsed(value) for column, value in row.key if column != "key"]
         if kind in _REDIS_READS and all(is_public(name, "") for name in names):
+            key = parsed(dict(row.key).get("key"))
+            if not is_one_key and key and is_public(key, "key"):
+                command = (*client, _REDIS_READS[kind], str(key), *map(str, names))
+                yield command, *_json_member(difference.fields)
             read = each_key(_REDIS_READS[kind], *map(str, names))
             yield read + (_json_member(difference.fields) or joined)
             yield *read, ("wc", "-c")
@@ -234,7 +238,11 @@ def _file_pipelines(difference: StateDifference, access: TableAccess) -> Iterato
     (directory,) = access.client
     assert isinstance(directory, Argument)
     pattern = directory._replace(suffix=f"/{access.target}")
-    files = ("find", directory, "-type", "f", "-path", pattern)
+    files: Command = ("find", directory, "-type", "f", "-path", pattern)
+    if access.target.rpartition("/")[2].startswith(
+        "*"
+    ):  # as in a shell; a temporary file is often hidden
+        files += ("!", "-name", ".*")
     contents = (*files, "-exec", "cat", "{}", "+")
     if difference.table.unit == "file":
         yield files, _LINES

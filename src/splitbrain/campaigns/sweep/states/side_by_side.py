@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from splitbrain.campaigns.sweep.states.changes import ChangedRow
 from splitbrain.campaigns.sweep.states.differences import (
-    NAME_LENGTH_MAX,
     StateDifference,
     label_of,
+    short_name,
     units_of,
 )
 from splitbrain.campaigns.sweep.states.display import (
@@ -36,7 +36,7 @@ from splitbrain.campaigns.sweep.states.values import (
 )
 from splitbrain.campaigns.sweep.states.variation import Variation
 from splitbrain.results.sweeps import StateRow
-from splitbrain.results.text import count, shorten_middle
+from splitbrain.results.text import count
 
 _ROWS_MAX: Final = 40
 _ROWS_OF_DIFFERENCE_MAX: Final = 5
@@ -144,4 +144,4 @@ class SideBySide:
 
 
 def _name(table: TableName, column: str = "") -> str:
-    return shorten_middle(f"{table}.{column}" if column else str(table), NAME_LENGTH_MAX)
+    return short_name(f"{table}.{column}" if column else str(table))

@@ -86,6 +86,7 @@ class Variation:
         expectations: one for each group.
         once: that of the recordings.
         unread: the services whose data is unknown in some of these attempts.
+        after_gaps: the fields whose differences have been attributed to gaps in sequences so far.
     """
 
     def __init__(
@@ -98,6 +99,7 @@ class Variation:
         self._dismissals = dismissals
         self._noise: dict[TableName, list[ChangedRow]] = {}
         self._drifting = defaultdict[TableName, set[FieldPath]](set)
+        self.after_gaps = set[str]()
         self._free: dict[TableName, set[FieldPath]] = {}
         changes = [change for group in groups for change in group]
         self.unread = {service for change in changes for service in change.unread}
