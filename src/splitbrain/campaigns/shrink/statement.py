@@ -43,7 +43,7 @@ def diagnosis_of(
     unsettled = (
         *(_question(each, experiments) for each in controls if each not in harmless),
         *(
-            f"whether {noun(name)} is enough, which this test cannot inject"
+            f"whether {noun(name)} is enough, which this test's setup or fault model excludes"
             for name in unavailable
         ),
     )

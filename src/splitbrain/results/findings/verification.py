@@ -183,6 +183,10 @@ def _evidence(output: VerifyOutput) -> Iterator[tuple[str, str]]:
             "limit",
             f"a remaining rate below {rare:.0%} could be missed; --runs lowers this limit",
         )
+        others = [each.symptom for each in build.other_findings]
+        if companions := [name for name in others if name in output.finding.beside]:
+            risk = "which has occurred together with this finding, but could now hide it"
+            yield "limit", f"some runs passed with {', '.join(companions)}, {risk}"
         if output.original_test and not original:
             risk = "a shrunk test can miss the bug after a change of timing"
             yield "limit", f"{risk}, and its original no longer exists: {output.original_test}"
