@@ -19,9 +19,10 @@ from splitbrain.campaigns.sweep.calls import NO_FAULTS, AttemptSchedule
 from splitbrain.campaigns.sweep.planning.verdict import Finished
 from splitbrain.campaigns.sweep.states.changes import StateChange
 from splitbrain.campaigns.sweep.states.leads import AttemptOutcome, StateComparison
+from splitbrain.campaigns.sweep.states.probes import probes_of
 from splitbrain.campaigns.sweep.states.reading import ApplicationState, change_between
 from splitbrain.campaigns.sweep.states.side_by_side import SideBySide
-from splitbrain.campaigns.sweep.states.tables import TableName, TableRows
+from splitbrain.campaigns.sweep.states.tables import TableAccess, TableName, TableRows
 from splitbrain.campaigns.sweep.states.variation import Dismissals
 from splitbrain.results.sweeps import AttemptRecord
 
@@ -230,6 +231,17 @@ def test_a_second_copy_is_a_duplicate_even_if_the_table_usually_keeps_its_size()
     for rows in ([new, {**new, "id": 3}], [old, {**old, "id": 3}, new]):
         _, deviation = compare(once, change_of({"alarms": [old]}, {"alarms": rows}))
         assert deviation.differences[0].harm == "duplicate"
+
+
+def test_no_probe_counts_the_rows_of_a_table_that_grows_by_itself():
+    generator = random.Random(0)
+    recordings = [shop(generator) for _ in range(4)]
+    worst = compare(recordings, shop(generator, charges=2))[1].differences[0]
+    probes = probes_of(worst, TableAccess("sqlite", ("sqlite3",), "ledger"))
+    assert [probe.pipeline[0][1].partition("ledger")[2] for probe in probes] == [
+        " WHERE \"kind\" = 'charge'",
+        ' WHERE "order" = 7',
+    ]
 
 
 def test_a_varying_pickle_is_compared_loosely_and_a_stable_one_exactly():

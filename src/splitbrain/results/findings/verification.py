@@ -173,23 +173,7 @@ def _evidence(output: VerifyOutput) -> Iterator[tuple[str, str]]:
     ):
         yield "original", f"{_counts_text(original)} ({output.original_test})"
     if output.verdict == "gone":
-        assert output.chance is not None
-        yield (
-            "chance",
-            f"with the bug, this many passes have a chance of {percent(output.chance)}",
-        )
-        rare = 1 - (1 - output.confidence) ** (1 / build.passed)
-        yield (
-            "limit",
-            f"a remaining rate below {rare:.0%} could be missed; --runs lowers this limit",
-        )
-        others = [each.symptom for each in build.other_findings]
-        if companions := [name for name in others if name in output.finding.beside]:
-            risk = "which has occurred together with this finding, but could now hide it"
-            yield "limit", f"some runs passed with {', '.join(companions)}, {risk}"
-        if output.original_test and not original:
-            risk = "a shrunk test can miss the bug after a change of timing"
-            yield "limit", f"{risk}, and its original no longer exists: {output.original_test}"
+        yield from _limits_of_gone(output)
     for limit in output.limits if output.verdict != "present" else ():
         yield "limit", limit
     for test in output.tests:
@@ -197,6 +181,27 @@ def _evidence(output: VerifyOutput) -> Iterator[tuple[str, str]]:
     for label, runs in (("problem", build), ("problem", original), ("old", old)):
         if runs and runs.problem:
             yield label, runs.problem
+
+
+def _limits_of_gone(output: VerifyOutput) -> Iterator[tuple[str, str]]:
+    build, original = output.build, output.original
+    assert output.chance is not None
+    yield (
+        "chance",
+        f"with the bug, this many passes have a chance of {percent(output.chance)}",
+    )
+    rare = 1 - (1 - output.confidence) ** (1 / build.passed)
+    yield (
+        "limit",
+        f"a remaining rate below {rare:.0%} could be missed; --runs lowers this limit",
+    )
+    others = [each.symptom for each in build.other_findings]
+    if companions := [name for name in others if name in output.finding.beside]:
+        risk = "which has occurred together with this finding, but could now hide it"
+        yield "limit", f"some runs passed with {', '.join(companions)}, {risk}"
+    if output.original_test and not original:
+        risk = "a shrunk test can miss the bug after a change of timing"
+        yield "limit", f"{risk}, and its original no longer exists: {output.original_test}"
 
 
 def _counts_text(runs: BuildRuns) -> str:

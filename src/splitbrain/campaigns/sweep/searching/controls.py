@@ -123,10 +123,20 @@ class ControlAttempts:
                 omitted = plural(len(orders) - _ORDERS_MAX, "further order")
                 self._findings.remarks.append(("skipped", f"{omitted} of a double submission"))
             made = self._findings.double_orders or 0
+            unfinished = []
             for order in orders[:_ORDERS_MAX]:
-                if (yield from self.make(AttemptSchedule(order=order, control=control))):
+                trace = yield from self.make(AttemptSchedule(order=order, control=control))
+                if trace and _endings(trace) < _endings(serial):
+                    unfinished.append(trace.finished)
+                elif trace:
                     made += 1
             self._findings.double_orders = made
+            if unfinished:
+                text = (
+                    f"{plural(len(unfinished), 'order')} of a double submission, in which the test "
+                    f"did not reach its end; see {unfinished[0].directory}"
+                )
+                self._findings.remarks.append(("skipped", text))
 
     def perform_in_a_row(self, control: Control) -> Attempts[AttemptTrace | None]:
         trace = None
@@ -145,6 +155,11 @@ class ControlAttempts:
             return None
         self._trials.keep_outcome(tried.trace)
         return tried.trace
+
+
+def _endings(trace: AttemptTrace | None) -> int:
+    """Return how many actions of an attempt have ended."""
+    return len(trace.outcome.acknowledged) if trace and trace.outcome else 0
 
 
 def _orders(choices: Sequence[RaceChoice]) -> list[str]:

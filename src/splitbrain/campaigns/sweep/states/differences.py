@@ -10,7 +10,13 @@ from splitbrain.campaigns.sweep.states.display import field_name, is_public, val
 from splitbrain.campaigns.sweep.states.matching import RowPattern
 from splitbrain.campaigns.sweep.states.pairing import FieldDifference, TablePairing, Tolerance
 from splitbrain.campaigns.sweep.states.tables import TableAccess, TableName
-from splitbrain.campaigns.sweep.states.values import FieldPath, field_at, number_of, words_of
+from splitbrain.campaigns.sweep.states.values import (
+    MISSING,
+    FieldPath,
+    field_at,
+    number_of,
+    words_of,
+)
 from splitbrain.campaigns.sweep.states.variation import Expectation, Variation, table_of
 from splitbrain.results.sweeps import HARMS, Harm
 from splitbrain.results.text import count, plural, shorten_middle
@@ -30,7 +36,12 @@ class RowCount(NamedTuple):
 
 
 class StateDifference(NamedTuple):
-    """A table that has other rows, or other values in a ``column``."""
+    """A table that has other rows, or other values in a ``column``.
+
+    Attributes:
+        varying: the table's fields that vary without faults, on which no check may rely.
+        is_restless: whether its number of rows does so.
+    """
 
     harm: Harm
     table: TableName
@@ -39,6 +50,8 @@ class StateDifference(NamedTuple):
     rows: Sequence[RowCount] = ()
     fields: Sequence[FieldDifference] = ()
     access: TableAccess | None = None
+    varying: frozenset[FieldPath] = frozenset()
+    is_restless: bool = False
 
     @property
     def subject(self) -> str:
@@ -78,7 +91,11 @@ def differences(
         generated = table.generated | usual.generated
         tolerance = Tolerance(shifts, generated if has_other_start else ())
         found += (
-            difference._replace(access=table.access or usual.access)
+            difference._replace(
+                access=table.access or usual.access,
+                varying=frozenset(field.path for field in variation.varying(name)),
+                is_restless=variation.is_restless(name),
+            )
             for difference in _table_differences(variation, name, table, expected, tolerance)
         )
     return sorted(found, key=lambda difference: difference.rank)
@@ -257,6 +274,10 @@ def _describe(table: TableName, field: FieldDifference) -> tuple[Harm, str]:
     label = label_of(table, field.row, path)
     is_shown = _is_shown(table, field)
     now, usual = value_text(actual, label), value_text(expected, label)
+    if expected == MISSING and isinstance(actual, dict | list):
+        siblings = field_at(field.row.fields, path[:-1])
+        if isinstance(siblings, dict) and list(siblings.values()).count(actual) > 1:
+            return "duplicate", "is a further copy of another entry"
     if field.before is not None:
         (before,) = field.before
         if actual == before:
@@ -274,7 +295,7 @@ def _describe(table: TableName, field: FieldDifference) -> tuple[Harm, str]:
     if not (start is None or end is None or usual_end is None or end == usual_end):
         growth, usual_growth = end - start, usual_end - start
         harm = _harm(growth, usual_growth) if growth * usual_growth > 0 else "wrong"
-        unit = " items" if isinstance(actual, list) else ""
+        unit = " items" if isinstance(actual, list | dict) else ""
         if field.before or is_shown:
             return harm, f"changed by {growth:+g}{unit} instead of {usual_growth:+g}"
     if is_shown:

@@ -136,7 +136,7 @@ class StateComparison:
         """Group the deviations by their worst difference. The simplest of each group comes first."""
         groups: dict[tuple[str, str], list[Deviation]] = {}
         faulty = [outcome for outcome in self._outcomes if _is_compared(outcome)]
-        self.undecided = sum(not self._references(outcome) for outcome in faulty)
+        self.undecided = sum(not (each.doubled or self._references(each)) for each in faulty)
         for deviation in filter(None, map(self.deviation, faulty)):
             worst = deviation.differences[0]
             groups.setdefault((worst.harm, str(worst.table)), []).append(deviation)

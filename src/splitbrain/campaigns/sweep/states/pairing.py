@@ -17,6 +17,7 @@ from splitbrain.campaigns.sweep.states.matching import RowPattern, closest_pairs
 from splitbrain.campaigns.sweep.states.patterns import Constant, Mismatch, mismatches
 from splitbrain.campaigns.sweep.states.tables import TableName
 from splitbrain.campaigns.sweep.states.values import (
+    MISSING,
     FieldPath,
     Tree,
     field_at,
@@ -192,7 +193,8 @@ def _has_sign(sign: int) -> Callable[[ChangedRow], bool]:
 def _always_differs(one: RowPattern, other: RowPattern, path: FieldPath) -> bool:
     """Whether a field differs between two rows in each of the attempts that have both."""
     pairs = zip(one.samples, other.samples, strict=False)
-    return all(field_at(old.fields, path) != field_at(new.fields, path) for old, new in pairs)
+    values = ((field_at(old.fields, path), field_at(new.fields, path)) for old, new in pairs)
+    return all(old != new or old == MISSING for old, new in values)  # a key may be random
 
 
 def _part_of(fields: Tree, mismatch: Mismatch) -> Tree:

@@ -1,6 +1,7 @@
 """Proposes commands that may reveal a difference. Experiments then show which of them do.
 
-A probe contains only the names and values that a verdict may show.
+A probe contains only the names and values that a verdict may show. It relies on nothing that has
+varied without faults, even if that has happened to be equal wherever the probe has run.
 """
 
 from __future__ import annotations
@@ -125,9 +126,19 @@ def _conditions(difference: StateDifference) -> Iterator[tuple[FieldPath, Tree]]
         for row, path, value in candidates
         if value is not None
         and _is_plain(path)
+        and _is_stable(difference, path)
         and _is_public(difference.table, row, path, value)
     ]
     yield from usable[:_CONDITIONS_MAX]
+
+
+def _is_stable(difference: StateDifference, path: FieldPath) -> bool:
+    """Whether neither a field varies, nor a part of it, nor a value that contains it."""
+    return not any(other[: len(path)] == path[: len(other)] for other in difference.varying)
+
+
+def _has_stable_size(difference: StateDifference, path: FieldPath) -> bool:
+    return not difference.is_restless and _is_stable(difference, path)
 
 
 def _is_public(table: TableName, row: ChangedRow, path: FieldPath, value: Tree) -> bool:
@@ -159,11 +170,17 @@ class _Sql(NamedTuple):
     def queries(self, difference: StateDifference) -> Iterator[str]:
         source = f"FROM {self.access.target}"
         fields = [field for field in difference.fields[:1] if _is_plain(field.mismatch.path)]
-        if not difference.fields:
+        if not (difference.fields or difference.is_restless):
             yield f"SELECT count(*) {source}"
-        for row, (path, *_), _ in fields:
+        for row, (path, actual, *_), _ in fields:
+            if isinstance(actual, int | float) and _has_stable_size(difference, path):
+                cast = "::numeric" if self.access.language == "postgresql" and path[1:] else ""
+                yield f"SELECT sum({self._expression(path)}{cast}) {source}"
             key = [((column,), parsed(value)) for column, value in row.key]
-            is_named = all(_is_public(self.table, row, *part) for part in key)
+            is_named = all(
+                _is_public(self.table, row, *part) and _is_stable(difference, part[0])
+                for part in key
+            )
             if key and is_named and (row.sign < 0 or row.before is not None):
                 where = " AND ".join(self._equality(*part) for part in key)
                 yield f"SELECT {self._expression(path)} {source} WHERE {where}"
@@ -171,8 +188,10 @@ class _Sql(NamedTuple):
             yield f"SELECT count(*) {source} WHERE {self._equality(*condition)}"
         for _, (path, *_), _ in fields:
             expression = self._expression(path)
-            yield f"SELECT count({expression}) {source}"
-            yield f"SELECT sum(length({self._text(expression)})) {source}"
+            if not difference.is_restless:
+                yield f"SELECT count({expression}) {source}"
+            if _has_stable_size(difference, path):
+                yield f"SELECT sum(length({self._text(expression)})) {source}"
 
     def _expression(self, path: FieldPath) -> str:
         column, *steps = path
@@ -204,7 +223,7 @@ def _mongodb_pipelines(difference: StateDifference, access: TableAccess) -> Iter
         {".".join(map(str, path)): {"true": True, "false": False}.get(str(value), value)}
         for path, value in _conditions(difference)
     ]
-    for selection in filters if difference.fields else [{}, *filters]:
+    for selection in filters if difference.fields or difference.is_restless else [{}, *filters]:
         yield ((*access.client, f"{access.target}.countDocuments({json.dumps(selection)})"),)
 
 
@@ -219,10 +238,11 @@ def _redis_pipelines(difference: StateDifference, access: TableAccess) -> Iterat
         return (keys, ("xargs", "-I%", *client, command, "%", *arguments))
 
     joined = () if is_one_key else _ONE_LINE
-    if not is_one_key:
-        yield keys, _LINES
-    yield each_key(_REDIS_COUNTS[kind]) + joined
-    for row, *_ in difference.fields[:1]:
+    if not difference.is_restless:
+        if not is_one_key:
+            yield keys, _LINES
+        yield each_key(_REDIS_COUNTS[kind]) + joined
+    for row, (path, *_), _ in difference.fields[:1]:
         names = [parsed(value) for column, value in row.key if column != "key"]
         if kind in _REDIS_READS and all(is_public(name, "") for name in names):
             key = parsed(dict(row.key).get("key"))
@@ -231,7 +251,8 @@ def _redis_pipelines(difference: StateDifference, access: TableAccess) -> Iterat
                 yield command, *_json_member(difference.fields)
             read = each_key(_REDIS_READS[kind], *map(str, names))
             yield read + (_json_member(difference.fields) or joined)
-            yield *read, ("wc", "-c")
+            if _has_stable_size(difference, path):
+                yield *read, ("wc", "-c")
 
 
 def _file_pipelines(difference: StateDifference, access: TableAccess) -> Iterator[Pipeline]:
@@ -244,13 +265,16 @@ def _file_pipelines(difference: StateDifference, access: TableAccess) -> Iterato
     ):  # as in a shell; a temporary file is often hidden
         files += ("!", "-name", ".*")
     contents = (*files, "-exec", "cat", "{}", "+")
-    if difference.table.unit == "file":
+    if difference.table.unit == "file" and not difference.is_restless:
         yield files, _LINES
     if member := _json_member(difference.fields):
         yield contents, *member
-    yield (*files, "-exec", "awk", "1", "{}", "+"), _LINES
-    for field in difference.fields[:1]:
-        expected = field.mismatch.expected
-        if expected and _is_public(difference.table, field.row, field.mismatch.path, expected):
+    if not difference.is_restless:
+        yield (*files, "-exec", "awk", "1", "{}", "+"), _LINES
+    for _, word in _conditions(difference):
+        yield contents, ("grep", "-owF", "-e", str(word)), _LINES
+    for row, (path, _, expected, is_part, _), _ in difference.fields[:1]:
+        if is_part and expected and _is_public(difference.table, row, path, expected):
             yield contents, ("grep", "-owF", "-e", str(expected)), _LINES
-    yield contents, ("wc", "-c")
+    if _has_stable_size(difference, ("",)):
+        yield contents, ("wc", "-c")

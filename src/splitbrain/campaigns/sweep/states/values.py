@@ -118,10 +118,10 @@ def field_at(tree: Tree, path: FieldPath) -> Tree:
 
 
 def number_of(value: Tree) -> float | None:
-    """Return a number, which may be stored as text, or the length of a list."""
+    """Return a number, which may be stored as text, or the size of a list or an object."""
     if isinstance(value, int | float):
         return value
-    if isinstance(value, list):
+    if isinstance(value, list | dict):
         return len(value)
     if isinstance(value, str) and _NUMBER.fullmatch(value):
         return float(value)

@@ -100,6 +100,7 @@ class Variation:
         self._noise: dict[TableName, list[ChangedRow]] = {}
         self._drifting = defaultdict[TableName, set[FieldPath]](set)
         self.after_gaps = set[str]()
+        self._varying: dict[TableName, set[VaryingField]] = {}
         self._free: dict[TableName, set[FieldPath]] = {}
         changes = [change for group in groups for change in group]
         self.unread = {service for change in changes for service in change.unread}
@@ -255,11 +256,12 @@ class Variation:
 
     def varying(self, name: TableName) -> set[VaryingField]:
         """Return the fields of a table that are not compared in full."""
-        fields = {VaryingField(path) for path in self._drifting[name]}
-        fields |= {VaryingField(path) for path in self._initially_varying(name)}
-        for pattern in self._proven(name):
-            fields.update(varying_fields(pattern.pattern))
-        return fields
+        if name not in self._varying:
+            paths = self._drifting[name] | self._initially_varying(name)
+            self._varying[name] = set(map(VaryingField, paths))
+            for pattern in self._proven(name):
+                self._varying[name].update(varying_fields(pattern.pattern))
+        return self._varying[name]
 
 
 def table_of(change: StateChange, name: TableName) -> TableChange:
