@@ -74,11 +74,13 @@ def test_failure_is_explained_replayed_exported_and_shrunk(tmp_path):
     assert cause.startswith(("cause   needs ", "open    "))
     assert command.startswith("next    splitbrain verify store/register/")
     (path,) = (tmp_path / "store/latest").glob("test_*.py")
-    given = {}
+    calls = []
     runpy.run_path(str(path))[path.stem](
-        lambda name, **words: given.update(words, workload=name)
+        lambda name, **words: calls.append({**words, "workload": name})
     )
+    given, original = calls
     assert "sequence" not in str(given)
+    assert original["sequences"] == ("deposed-leader", "blackout")
     arguments = {name: given[name] for name in given.keys() & ARGUMENTS}
     assert run_trial(arguments, store=tmp_path, seed=given["seed"]).invalid
 

@@ -163,7 +163,7 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
 
 def file_options_of(spec: TestSpec, catalog: Catalog) -> dict[str, Scalar]:
     """Return the options that the spec's system file sets, if it has one, as a spec stores them."""
-    given = {"system": spec.system, "containers": spec.options.get("containers")}
+    given = {"system": spec.system, "containers": DockerOptions.of(spec).containers}
     settings = with_file_settings(given, catalog)
     options = with_numeric_durations(options_of(settings.get("options", {})), catalog)
     for name in ("client_program", "compose"):
