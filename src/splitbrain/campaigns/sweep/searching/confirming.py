@@ -102,9 +102,13 @@ class LeadExaminer:
             return
 
     def _confirm(self) -> Attempts[list[ExaminedLead]]:
-        """Most differences that a clock or chance has caused vanish after the first new recording."""
+        """A new recording first dispels most differences that a clock or chance has caused.
+
+        That cannot save an attempt if there is only one lead, and it is not about a value.
+        """
         leads = self.leads(self._trials.comparison())
-        yield from self._record_references(leads)
+        if len(leads) > 1 or any(lead.first.differences[0].fields for lead in leads):
+            yield from self._record_references(leads)
         while True:
             comparison = self._trials.comparison()
             leads = self.leads(comparison)
@@ -157,15 +161,24 @@ class LeadExaminer:
         if self._trials.only is not None or self._trials.habits.actions != [False]:
             return []
         kinds: dict[object, Deviation] = {}
-        for lead in leads:
+        for lead in filter(self._needs_check, leads):
             is_partial = lead.first.differences[0].harm == "partial"
             kinds.setdefault("partial" if is_partial else lead.schedule, lead.first)
         return [Derivation(deviation) for deviation in kinds.values()][:_STARTERS_MAX]
 
+    def _needs_check(self, lead: ExaminedLead) -> bool:
+        """A leftover is rarely a bug, so it does not prolong a sweep that already has a check."""
+        is_leftover = lead.first.differences[0].harm == "leftover"
+        is_strict = bool(self._trials.settings.fail_on)
+        return not (is_leftover and self._trials.findings.has_check) or is_strict
+
     def _derive_checks(self, leads: Sequence[ExaminedLead]) -> Attempts[None]:
         derivations = self._derivations(leads)
-        if leads and not derivations:
-            self.starters[leads[0].schedule] = "the test has several actions"
+        for lead in leads[:1]:
+            if self._trials.habits.actions != [False]:
+                self.starters[lead.schedule] = "the test has several actions"
+            elif not self._needs_check(lead):
+                self.starters[lead.schedule] = "a leftover gets one only with fail_on"
         for derivation in derivations:
             self.starters[derivation.schedule] = "the time ran out"
         needed: dict[AttemptSchedule, list[Derivation]] = {}

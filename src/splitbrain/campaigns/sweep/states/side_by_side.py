@@ -41,6 +41,7 @@ from splitbrain.results.text import count
 _ROWS_MAX: Final = 40
 _ROWS_OF_DIFFERENCE_MAX: Final = 5
 _CONDITIONS_MAX: Final = 3
+_CONDITIONS_LENGTH_MAX: Final = 45
 
 
 class SideBySide:
@@ -127,9 +128,9 @@ class SideBySide:
         conjunction: str,
         fields: Iterable[tuple[FieldPath, Tree]],
     ) -> str:
-        """Describe a row by some of its fields. Words are more helpful than numbers."""
+        """Describe a row by some of its fields."""
         conditions = []
-        for path, value in sorted(fields, key=lambda field: not isinstance(field[1], str)):
+        for path, value in sorted(fields, key=_obscurity):
             label = label_of(table, row, path)
             if (
                 is_empty(value)
@@ -140,7 +141,16 @@ class SideBySide:
             if self._shows_all or is_public(value, label):
                 text = value_text(value, label, shows_all=True)
                 conditions.append(f"{field_name(path)}={text}".removeprefix("="))
-        return conjunction + ", ".join(conditions[:_CONDITIONS_MAX]) if conditions else ""
+        del conditions[_CONDITIONS_MAX:]
+        while len(conditions) > 1 and len(", ".join(conditions)) > _CONDITIONS_LENGTH_MAX:
+            conditions.pop()
+        return conjunction + ", ".join(conditions) if conditions else ""
+
+
+def _obscurity(field: tuple[FieldPath, Tree]) -> tuple[bool, int]:
+    """Words describe a row better than numbers, and columns better than deeply nested fields."""
+    path, value = field
+    return not isinstance(value, str), len(path)
 
 
 def _name(table: TableName, column: str = "") -> str:
