@@ -111,7 +111,7 @@ def aligned(
 def unmatched(
     patterns: Sequence[RowPattern], rows: Sequence[ChangedRow]
 ) -> tuple[list[RowPattern], list[ChangedRow]]:
-    """Give each pattern a row of its own, and return the patterns and rows that remain."""
+    """Match each pattern with a different row, and return the patterns and rows that remain."""
     remaining = dict(enumerate(rows))
     indexes: dict[tuple[str, ...], dict[tuple[object, ...], list[int]]] = {}
     missing = []

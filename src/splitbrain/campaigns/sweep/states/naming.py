@@ -18,7 +18,7 @@ _PART: Final = re.compile(r"[^\W_]+|\?")
 
 
 def random_names(recordings: Sequence[StateChange]) -> set[TableName]:
-    """Return the masked names for which each recording has a name of its own."""
+    """Return the masked names that stand for a different name in each recording."""
     occurrences = Counter(name for change in recordings for name in change.tables)
     masks = [
         {

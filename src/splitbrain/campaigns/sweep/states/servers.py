@@ -43,7 +43,7 @@ _POSTGRES_TABLES: Final = """SELECT own_schema.nspname, own.relname, root_schema
     JOIN pg_namespace root_schema ON root_schema.oid = root.relnamespace
     WHERE own.relkind = 'r' AND own.relpersistence <> 't'
     AND own_schema.nspname NOT IN ('pg_catalog', 'information_schema')"""
-"""Each table with rows of its own, the table of which it is a partition, and the latter's keys."""
+"""Each table that stores rows, its partition root (or itself), and that root's keys."""
 _POSTGRES_FOREIGN: Final = """SELECT nspname, relname
     FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace WHERE relkind = 'f'"""
 _POSTGRES_SEQUENCES: Final = "SELECT schemaname, sequencename, last_value FROM pg_sequences"

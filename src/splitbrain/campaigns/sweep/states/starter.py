@@ -61,7 +61,7 @@ check_state(
     types.SimpleNamespace(ok=os.environ["SPLITBRAIN_ACT"] == "ok", double=double),
 )
 """
-"""Calls the function in a process of its own, in place of the user's test."""
+"""Calls the function in a separate process, in place of the user's test."""
 
 
 class LegitimateResult(NamedTuple):

@@ -224,7 +224,7 @@ class Variation:
         return _is_within(path, self._drifting[name])
 
     def is_free(self, name: TableName, path: FieldPath) -> bool:
-        """Whether a field varies in general, for a row that has no pattern of its own."""
+        """Whether a field varies in general, for a row that has no learned pattern."""
         if name not in self._free:
             varying = {
                 field.path
