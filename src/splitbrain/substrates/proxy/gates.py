@@ -181,6 +181,7 @@ class CallGate:
         self._is_holding = False
         self._has_ended = False
         self._has_passed_ending = False
+        self._has_made_room = False
         self._is_closed = False
 
     @property
@@ -260,8 +261,14 @@ class CallGate:
         self._passed.append(item)
 
     def flush(self) -> None:
+        """Forward what has passed.
+
+        Discarded bytes also make room in the buffer, so they cause a call even without items.
+        Otherwise the relay might never resume reading.
+        """
         passed, self._passed = self._passed, []
-        if passed:
+        has_room, self._has_made_room = self._has_made_room, False
+        if passed or has_room:
             self.forward(passed)
 
     def _substitute(self, data: bytes) -> bytes:
@@ -292,6 +299,7 @@ class CallGate:
                 self.send(item)
             else:
                 self.queued_bytes -= len(item)
+                self._has_made_room = True
                 self.connection.send(self._substitute(item), self.side)
         self.connection.requests.flush()
         self.connection.replies.flush()

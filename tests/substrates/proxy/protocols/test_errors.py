@@ -18,6 +18,13 @@ import urllib.request
 import grpc
 import pytest
 
+from splitbrain.substrates.proxy.protocols.http2 import PREFACE
+from splitbrain.substrates.proxy.protocols.http2_frames import (
+    DATA,
+    SETTINGS,
+    encode_frame,
+    encode_headers,
+)
 from tests.substrates.proxy.protocols.grpc_bank import open_channel, serve_bank
 from tests.substrates.proxy.protocols.live_link import live_link
 
@@ -138,6 +145,31 @@ def test_grpc_error_leaves_the_rest_of_the_connection_intact(bank, side):
         requests.put(None)
         assert not list(chat)
     assert link.counts().connections == 1
+
+
+def test_proxy_reads_on_after_discarding_a_request_that_filled_its_buffer(bank):
+    """A gRPC client adds other frames at random, and forwarding any of them would hide a stall."""
+    link, _ = bank
+    link.strike("request", "/Bank/Charge", hold_s=0.2)
+    headers = {
+        b":method": b"POST",
+        b":path": b"/Bank/Charge",
+        b"content-type": b"application/grpc",
+    }
+    message = b"\0" + (3_000_000).to_bytes(4) + bytes(3_000_000)
+    request = encode_headers(1, list(headers.items()), ends_stream=False) + b"".join(
+        encode_frame(DATA, 1, message[start : start + 16_000])
+        for start in range(0, len(message), 16_000)
+    )
+    ping = encode_frame(6, 0, b"any ping")
+    with socket.create_connection(("127.0.0.1", link.port), timeout=20) as connection:
+        connection.sendall(PREFACE + encode_frame(SETTINGS, 0, b"") + request + ping)
+        received = b""
+        while b"any ping" not in received:
+            data = connection.recv(65536)
+            assert data
+            received += data
+    assert b"error injected by splitbrain" in received
 
 
 def test_each_status_has_a_grpc_counterpart(bank):
