@@ -162,7 +162,7 @@ class Lead(msgspec.Struct, frozen=True, kw_only=True):
         repeat_command: the command that repeats it.
         stages: for a ``partial`` effect, the other ones, of which more is missing.
         rows: the state beside the expected one.
-        is_repeated: false if the sweep has ended before it could repeat the attempt.
+        is_repeated: false if the time ran out before a repetition, or its call did not recur.
         baseline: for a double submission, the directory of an attempt with two in a row.
         check: the text of a starter check, which has passed without faults and failed here.
         check_usage: how to add that to the test, or else why none could be derived.

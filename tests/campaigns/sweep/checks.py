@@ -67,6 +67,25 @@ def test_dismissed(sweep, cache):
     assert cache.llen("orders") >= 1
 
 
+LOST_REPLIES = []
+
+
+@pytest.mark.sweep(fail_on="leads", controls=False)
+def test_unrepeatable(sweep, cache):
+    """The call that causes a duplicate is never made again."""
+
+    def order():
+        if LOST_REPLIES:
+            return cache.lpush("orders", "tea")
+        try:
+            return cache.rpush("orders", "tea")
+        except redis.ConnectionError as error:
+            LOST_REPLIES.append(error)
+            return cache.rpush("orders", "tea")
+
+    sweep.act(order)
+
+
 @pytest.mark.sweep(nemesis=[], double=True, controls=False)
 def test_lost_update(sweep, cache):
     sweep.act(lambda: cache.set("visits", int(cache.get("visits") or 0) + 1))

@@ -51,6 +51,7 @@ def test_a_verdict_states_what_the_check_notices_and_what_it_overlooked(tmp_path
         "overlooks_a_duplicate": f"VALID: [^\n]*\n  lead 1 +duplicate: {DUPLICATE}.*missed a repeated",
         "strict": f"failure INVALID: {DUPLICATE}, after a lost reply at client -> cache RPUSH orders",
         "dismissed": "VALID: .*nothing that changed matched dismiss 'absent'",
+        "unrepeatable": f"failure UNKNOWN: .*{DUPLICATE}.*the sweep could not repeat it",
         "lost_update": r"VALID: .*`visits` in cache changed by \+1 instead of \+2,\s+when the action",
         "score": r"VALID: .*`board.score` in cache changed by \+10 .*the keys in cache that expire",
         "polls_forever": "VALID: .*noticed a skipped action.*`balance` in cache changed by -2",
@@ -62,7 +63,13 @@ def test_a_verdict_states_what_the_check_notices_and_what_it_overlooked(tmp_path
         return {name for name, text in texts.items() if word in text}
 
     assert having("WARNING") == {"blind", "blind_and_strict"}
-    assert having("lead 1") == {"overlooks_a_duplicate", "strict", "lost_update", "score"}
+    assert having("lead 1") == {
+        "overlooks_a_duplicate",
+        "strict",
+        "unrepeatable",
+        "lost_update",
+        "score",
+    }
     assert (
         "test_blind</code>: WARNING: the check noticed none"
         in (tmp_path / "summary.md").read_text()

@@ -116,22 +116,24 @@ def test_without_checks_only_the_buggy_twin_has_a_lead(part, tmp_path, monkeypat
     require_right_verdicts(designs, tmp_path, *options, is_right=has_right_leads)
 
 
+@pytest.fixture(params=["python", "go"])
+def language(request, tmp_path):
+    if request.param == "go":
+        if not shutil.which("go"):
+            pytest.skip("Go is not installed")
+        source = Path(__file__).with_name("sabotage") / "wallet.go"
+        subprocess.run(["go", "build", "-o", tmp_path / "wallet", source], check=True)
+    return request.param
+
+
 @pytest.mark.deep
-def test_without_checks_only_the_buggy_wallet_has_a_lead(tmp_path, monkeypatch):
+def test_without_checks_only_the_buggy_wallet_has_a_lead(language, tmp_path, monkeypatch):
     monkeypatch.setenv("SABOTAGE_WITHOUT_CHECKS", "1")
     # Data that a program keeps only in memory cannot be compared.
-    designs = [design for design in wallets("python") if ",buffered," not in design]
+    designs = [design for design in wallets(language) if ",buffered," not in design]
     require_right_verdicts(designs, tmp_path, test="transfers.py", is_right=has_right_leads)
 
 
 @pytest.mark.deep
-def test_only_the_wallets_that_withstand_crashes_are_valid_in_python(tmp_path):
-    require_right_verdicts(wallets("python"), tmp_path, test="transfers.py")
-
-
-@pytest.mark.deep
-@pytest.mark.skipif(not shutil.which("go"), reason="Go is not installed")
-def test_only_the_wallets_that_withstand_crashes_are_valid_in_go(tmp_path):
-    source = Path(__file__).with_name("sabotage") / "wallet.go"
-    subprocess.run(["go", "build", "-o", tmp_path / "wallet", source], check=True)
-    require_right_verdicts(wallets("go"), tmp_path, test="transfers.py")
+def test_only_the_wallets_that_withstand_crashes_are_valid(language, tmp_path):
+    require_right_verdicts(wallets(language), tmp_path, test="transfers.py")

@@ -40,7 +40,7 @@ def lead_lines(leads: Sequence[Lead]) -> Iterator[tuple[str, str]]:
         cause = lead.cause
         if lead.attempts > 1:
             cause += f" (and in {plural(lead.attempts - 1, 'other attempt')})"
-        yield "", cause if lead.is_repeated else f"{cause}; the sweep ended before repeating it"
+        yield "", cause if lead.is_repeated else f"{cause}; the sweep could not repeat it"
         for text in _row_lines(lead):
             yield "", text
         if lead.stages:

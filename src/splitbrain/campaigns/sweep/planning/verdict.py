@@ -205,7 +205,7 @@ def _doubts_about_pass(
         if findings.leads:
             yield (
                 "unconfirmed",
-                f"there {_verb(findings.leads)} {leads}, but no time was left to repeat one",
+                f"there {_verb(findings.leads)} {leads}, but the sweep could not repeat one",
             )
         elif not findings.has_visible_effect:
             yield "vacuous", "the test changes no data that splitbrain can compare"

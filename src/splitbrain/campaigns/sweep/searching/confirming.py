@@ -35,7 +35,7 @@ class ExaminedLead:
 
     Attributes:
         recurrence: how a repetition of that attempt has differed, if one has.
-        is_repeated: whether any of them has been repeated.
+        is_repeated: whether a repetition of any of them has injected its fault and finished.
     """
 
     deviations: Sequence[Deviation]
@@ -65,6 +65,7 @@ class LeadExaminer:
         self._controls = controls
         self._language = language
         self._repeated = set[AttemptSchedule]()
+        self._unrepeatable = set[AttemptSchedule]()
         self.starters: dict[AttemptSchedule, StarterCheck | str] = {}
 
     def leads(self, comparison: StateComparison) -> list[ExaminedLead]:
@@ -112,31 +113,41 @@ class LeadExaminer:
         while True:
             comparison = self._trials.comparison()
             leads = self.leads(comparison)
-            pending = [lead for lead in leads if not lead.is_repeated]
+            pending = [
+                lead
+                for lead in leads
+                if not lead.is_repeated and lead.schedule not in self._unrepeatable
+            ]
             if not pending:
                 return [lead for lead in leads if lead.recurrence]
             commands = _commands_of(self._derivations(pending))
-            tried = set[AttemptSchedule]()
+            repeated = set[AttemptSchedule]()
             for lead in pending:
-                tried |= yield from self._repeat(lead, comparison, commands)
+                repeated |= yield from self._repeat(lead, comparison, commands)
             yield from self._record_references(pending)
-            self._repeated |= tried
+            self._repeated |= repeated
+            self._unrepeatable |= {lead.schedule for lead in pending} - repeated
 
     def _repeat(
         self, lead: ExaminedLead, comparison: StateComparison, commands: Sequence[Command]
     ) -> Attempts[set[AttemptSchedule]]:
-        """Repeat the lead's attempts until one differs again, and return those that were tried."""
+        """Repeat the lead's attempts until one differs again, and return those that were repeated.
+
+        An attempt whose fault misses its call is no evidence against the lead.
+        """
         firsts: dict[AttemptSchedule, Deviation] = {}
         for deviation in lead.deviations:
             firsts.setdefault(deviation.outcome.schedule, deviation)
-        tried = set()
+        repeated = set()
         for schedule in [*firsts, *firsts][:_TRIES]:
-            tried.add(schedule)
             outcome = yield from self._make(schedule, commands)
-            again = comparison.deviation(outcome) if outcome else None
+            if outcome is None:
+                continue
+            repeated.add(schedule)
+            again = comparison.deviation(outcome)
             if again and firsts[schedule].resembles(again):
                 break
-        return tried
+        return repeated
 
     def _record_references(self, leads: Sequence[ExaminedLead]) -> Attempts[None]:
         commands = _commands_of(self._derivations(leads))
