@@ -113,6 +113,8 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
             raise RequestError(
                 f"double, dismiss and fail_on={LEADS} require the setting compare, which is off"
             )
+        if self.show_values and not self.compare:
+            raise RequestError("show_values requires the setting compare, which is off")
 
 
 def _duration(name: str, value: object) -> float:

@@ -19,7 +19,8 @@ def combined(outputs: Sequence[VerifyOutput], missing: Sequence[Finding]) -> Ver
     symptoms = {name for each in outputs for name in each.finding.symptoms}
     symptoms.update(name for finding in missing for name in finding.pattern.symptoms)
     tests = (
-        VerifiedTest(test=it.test, verdict=it.verdict, summary=it.summary) for it in outputs
+        VerifiedTest(test=each.test, verdict=each.verdict, summary=each.summary)
+        for each in outputs
     )
     limits = [limit for output in outputs for limit in output.limits]
     limits += [f"the merged finding {finding.key} has no stored run" for finding in missing]

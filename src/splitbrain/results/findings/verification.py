@@ -174,8 +174,9 @@ def _evidence(output: VerifyOutput) -> Iterator[tuple[str, str]]:
         yield "original", f"{_counts_text(original)} ({output.original_test})"
     if output.verdict == "gone":
         yield from _limits_of_gone(output)
-    for limit in output.limits if output.verdict != "present" else ():
-        yield "limit", limit
+    if output.verdict != "present":
+        for limit in output.limits:
+            yield "limit", limit
     for test in output.tests:
         yield "test", f"{test.test}: {test.summary}"
     for label, runs in (("problem", build), ("problem", original), ("old", old)):
@@ -234,7 +235,9 @@ def _reports(output: VerifyOutput) -> Iterator[tuple[str, str]]:
         (" of the original test", output.original),
         (" of the old build", output.old_build),
     ):
-        for other in runs.other_findings if runs else ():
+        if runs is None:
+            continue
+        for other in runs.other_findings:
             yield (
                 "other",
                 f"{other.symptom} in {plural(other.runs, 'run')}{where}: {other.report}",

@@ -190,7 +190,9 @@ def write_page(
         processor_s=knowledge.processor_s,
         undecided={reason: tally.runs for reason, tally in knowledge.undecided.items()},
         findings=listed(failing),
-        has_violation=any(is_violation(it.cause) for it in failing if it.key not in known),
+        has_violation=any(
+            is_violation(each.cause) for each in failing if each.key not in known
+        ),
         undecided_commands={
             reason: command_of(tally.configurations[-1], catalogs)
             for reason, tally in knowledge.undecided.items()

@@ -83,7 +83,9 @@ class Triage:
     def retry_earlier_findings(self) -> None:
         for finding in self._state.total.findings.values():
             entries = [
-                it for it in self._state.request.known if it.system == finding.spec.system
+                known
+                for known in self._state.request.known
+                if known.system == finding.spec.system
             ]
             if not covers(entries, finding.pattern):
                 self._rechecks.start(finding)
