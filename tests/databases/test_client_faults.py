@@ -120,12 +120,17 @@ def server(tmp_path: Path, wait_for: Any) -> Iterator[tuple[Any, str, str]]:
 
 
 def test_retries_apply_a_write_twice_after_a_lost_reply(run: Any) -> None:
+    """The retry is visible only if other clients read and overwrite the value before it.
+
+    Few clients and a late retry leave time for that even on a busy machine.
+    """
     result = run(
-        f"register {REDIS} {BUSY_KEY} --option driver-retries=true",
+        f"register {REDIS} {BUSY_KEY} --concurrency 6 --stop-on-anomaly "
+        "--option driver-retries=true --option op-timeout=10",
         "lost-reply",
-        seconds=4,  # a second write is visible only if reads happen to enclose it
+        seconds=60,
         ending="close",
-        after_ms=100,
+        after_ms=500,
     )
     assert result["verdict"] == "invalid", result["summary"]
     assert "retries probably applied a write" in Path(result["run"], "report.html").read_text()
