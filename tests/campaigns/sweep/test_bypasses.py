@@ -9,9 +9,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import msgspec
 import pytest
 
 import splitbrain as sb
+from splitbrain.campaigns.sweep.applications.destinations import SocketRecord
 from splitbrain.campaigns.sweep.applications.stack import StackApplication
 from splitbrain.campaigns.sweep.attempts.loop import BackgroundLoop
 from splitbrain.contracts.testbed import NullJournal
@@ -230,6 +232,24 @@ threading.Thread(target=poll, daemon=True).start()
                 puppet.call(unrelated.getsockname())
                 assert not stack.found()
             stack.start()
+
+
+def test_a_call_that_is_executed_long_after_its_record_is_not_the_tests(stack):
+    """The record is moved to an earlier time, as if the thread had been delayed after it."""
+    host, port = address = stack.own("shop")
+    records = Path(f"{stack.application.node('shop-1').host.paths.control_file}.sockets")
+    inode = stack.run("shop", "late = socket.socket(); result = os.fstat(late.fileno()).st_ino")
+    record = SocketRecord("connect", "tcp", host, port, inode)
+    with records.open("ab", buffering=0) as file:
+        file.write(msgspec.json.encode(record) + b"\n")
+        size = file.tell()
+        for _ in range(3):
+            assert not stack.found()
+        stack.run("shop", f"late.connect({address}); ask(late); late.close()")
+        file.truncate(size)
+    assert not found_soon(stack)
+    puppet.call(address)
+    assert found_soon(stack) == {("client", "shop", "at its own port")}
 
 
 def test_without_records_a_bypass_of_a_service_is_still_found_and_the_gap_is_stated(tmp_path):

@@ -171,7 +171,12 @@ class BypassFinder:
         other_ports = destinations.other_ports()
         outgoing = [port for port, _ in destinations.connections.values()]
         connections.follow([*destinations.own_ports, *other_ports, *outgoing])
+        connecting = (
+            destinations.connecting()
+        )  # before the dump, so that no socket escapes both
         open_now = connections.open_now()
+        open_inodes = {connection.inode for connection in open_now}
+        destinations.connected(open_inodes)
         bypasses = destinations.read()
         new = self._take_new([*open_now, *connections.take_closed()], bypasses)
         missing = expected - _by_port(self._anonymous(new, other_ports))
@@ -201,6 +206,7 @@ class BypassFinder:
         )
         unfinished = relayed - Counter(connection.port for connection in relays) + by_nodes
         pending = unfinished & (expected - _by_port(anonymous))
+        pending |= Counter(connecting[inode] for inode in connecting.keys() - open_inodes)
         self._period = _Period(explained, period.by_nodes + by_nodes, pending, other_ports)
         self._open = {connection.ends for connection in open_now}
         self._is_startup = False

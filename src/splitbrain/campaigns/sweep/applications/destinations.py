@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -168,6 +168,8 @@ class Destinations:
         self._owners: dict[int | str, str] = {}
         """The service of each socket, by inode or path."""
         self._listening: set[int] = set()
+        self._connecting: dict[int, tuple[NodePorts, int]] = {}
+        """The node and the port of each TCP socket that may not have connected yet, by inode."""
         self.own_ports = {port: member.service for member in members for port in member.ports}
         self.gaps: dict[str, str] = {}
         self.late: dict[str, str] = {}
@@ -235,6 +237,23 @@ class Destinations:
                 self.connections[record.socket] = record.port, bypass
         return bypasses
 
+    def connecting(self) -> dict[int, int]:
+        """Return the port of each socket that a node still has, and that is not ``connected``.
+
+        A call is recorded before it is executed, and its thread can be delayed for any time.
+        """
+        hosts = {member.host for member, _ in self._connecting.values()}
+        held = {inode for host in hosts for pid in host.pids() for inode in socket_inodes(pid)}
+        self._connecting = {
+            inode: call for inode, call in self._connecting.items() if inode in held
+        }
+        return {inode: port for inode, (_, port) in self._connecting.items()}
+
+    def connected(self, inodes: Iterable[int]) -> None:
+        """Record that the kernel has shown the connections of these sockets."""
+        for inode in inodes:
+            self._connecting.pop(inode, None)
+
     def other_ports(self) -> dict[int, tuple[str, str]]:
         """Return the host and service of each further port at which a program listens now."""
         ports = {}
@@ -256,6 +275,7 @@ class Destinations:
             self._listening.add(record.socket)
         if record.protocol == "tcp":
             self.opened[record.port] += 1
+            self._connecting[record.socket] = member, record.port
         if record.kind == "late":
             self.late.setdefault(member.service, record.reason)
         if record.kind == "off":
