@@ -19,15 +19,27 @@ if shutil.which("redis-server") is None:
     pytest.skip("redis-server is not installed", allow_module_level=True)
 
 
+def write_schedule(tool: Any, *faults: tuple[float, str]) -> None:
+    starts = (
+        {"time_ns": round(time_s * 1e9), "f": f"start-{name}", "id": f"{name}-{time_s}"}
+        for time_s, name in faults
+    )
+    (tool.directory / "faults.jsonl").write_text("\n".join(map(json.dumps, starts)))
+
+
 @pytest.mark.processes
 @pytest.mark.parametrize("workload", ["set", pytest.param("append", marks=pytest.mark.deep)])
 def test_failover_and_migration_are_proven_and_lose_nothing(tool: Any, workload: str) -> None:
-    """Reads may be stale, because the old primary serves them until it learns of its successor."""
+    """Reads may be stale, because the old primary serves them until it learns of its successor.
+
+    The node timeout is long, because a primary that stalls for longer is replaced and loses writes.
+    """
+    write_schedule(tool, (0.5, "migrate-slots"), (1.5, "transfer"), (2.0, "transfer"))
     allows_stale = {"set": "linearizable=false", "append": "level=serializable"}[workload]
     completed = tool.call(
         "run", workload, "--system", "redis-cluster", "--nodes", 6, "--seed", 1, "--json",
-        "--nemesis", "transfer,migrate-slots", "--nemesis-interval", 1, "--time-limit", 4,
-        "--option", "failover-after-s=1", "--option", allows_stale, timeout_s=100,
+        "--faults", "faults.jsonl", "--time-limit", 4,
+        "--option", "failover-after-s=10", "--option", allows_stale, timeout_s=100,
     )  # fmt: skip
     result = json.loads(completed.stdout)
     assert result["verdict"] == "valid", result["summary"]
@@ -147,6 +159,42 @@ def test_interrupted_migration_completes_and_loses_nothing(tool: Any, fault: str
     result = json.loads(completed.stdout)
     assert result["verdict"] == "valid", result["summary"]
     assert result["faults"]["migrate-slots"]["effective"]
+
+
+SOURCE_REPLACED = """
+import asyncio
+from splitbrain.systems.redis_cluster import admin
+
+class SourceReplaced(admin.Admin):
+    # Pauses the source of the first migration until its replica has replaced it.
+    is_first = True
+
+    async def _move_keys(self, slot, source, target):
+        if self.is_first:
+            self.is_first = False
+            await self._nodes[source].pause()
+            while (await self.view(target))[source].slots != (range(slot, slot + 1),):
+                await asyncio.sleep(0.1)
+            await self._nodes[source].resume()
+        await super()._move_keys(slot, source, target)
+
+admin.Admin = SourceReplaced
+"""
+
+
+@pytest.mark.deep
+@pytest.mark.processes
+def test_migration_completes_after_a_failover_of_its_source(tool: Any) -> None:
+    """The verdict does not matter, because the failover may lose writes."""
+    (tool.directory / "replaced.py").write_text(SOURCE_REPLACED)
+    write_schedule(tool, (0.5, "migrate-slots"))
+    completed = tool.call(
+        "run", "set", "--system", "redis-cluster", "--nodes", 6, "--seed", 1, "--json",
+        "--load", "replaced.py", "--faults", "faults.jsonl", "--time-limit", 4,
+        "--option", "failover-after-s=1", "--option", "keys=1", timeout_s=100,
+    )  # fmt: skip
+    result = json.loads(completed.stdout)
+    assert result["faults"]["migrate-slots"]["effective"], result["summary"]
 
 
 def test_loss_after_a_power_cut_names_both_possible_causes() -> None:

@@ -96,6 +96,7 @@ class Admin:
         *,
         node_timeout_s: float,
     ) -> None:
+        self._node_timeout_s = node_timeout_s
         self._election_retry_s = max(4 * node_timeout_s, 4.0)
         self._next_election_s: dict[str, float] = {}
         self.failing_over = asyncio.Lock()
@@ -211,6 +212,20 @@ class Admin:
                 async with asyncio.timeout(_GOSSIP_TIMEOUT_S):
                     await _eventually(servers_agree, _GOSSIP_TIMEOUT_S)
 
+    async def _await_listing(self, primary: str, replica: str) -> None:
+        """Wait until the primary lists the replica. Until then, it ignores a manual failover.
+
+        Raises:
+            Definite: it does not list the replica within the node timeout.
+        """
+
+        async def is_listed() -> bool:
+            view = await self.view(primary)
+            return replica in view and view[replica].primary_id == view[primary].id
+
+        if not await _eventually(is_listed, self._node_timeout_s):
+            raise Definite("no-replica", f"{primary} does not list {replica} as its replica")
+
     async def fail_over(self, primary: str, preferred: str) -> None:
         """Promote a replica of ``primary``, if possible ``preferred``, with CLUSTER FAILOVER.
 
@@ -232,6 +247,7 @@ class Admin:
                         break
             else:
                 raise Definite("no-replica", f"{primary} has no replica that is in sync")
+            await self._await_listing(primary, name)
             # Within this time, Redis 7.0 promotes a replica again without a new election.
             if time.monotonic() < self._next_election_s.get(name, 0):
                 raise Definite("busy", f"the last election of {name} was too recent")
@@ -329,6 +345,15 @@ class Admin:
                 await self._ask(node, "CLUSTER", "SETSLOT", slot, state, primaries[peer].id)
 
         missing = [slot for slot in slots if slot not in owned[target]]
+        # While it imports a slot, a server ignores a failover of the owner. It then regards the
+        # slot as unassigned, and rejects all commands, including those of MIGRATE.
+        target_view = await self.view(target)
+        for source in sources:
+            if listed := target_view.get(source):
+                overlooked = [
+                    slot for slot in owned[source] if slot in missing and not listed.owns(slot)
+                ]
+                await set_slots(target, overlooked, "NODE", source)
         await set_slots(target, missing, "IMPORTING", (sources or others)[0])
         for source in sources:
             await set_slots(source, owned[source], "MIGRATING", target)
