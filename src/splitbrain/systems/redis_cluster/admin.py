@@ -212,19 +212,24 @@ class Admin:
                 async with asyncio.timeout(_GOSSIP_TIMEOUT_S):
                     await _eventually(servers_agree, _GOSSIP_TIMEOUT_S)
 
-    async def _await_listing(self, primary: str, replica: str) -> None:
-        """Wait until the primary lists the replica. Until then, it ignores a manual failover.
+    async def _await_listing(self, replica: str, primary: str, primaries: View) -> None:
+        """Wait until all primaries list the replica as such, which takes time after a failover.
+
+        Until then, its primary ignores a manual failover, and the others deny their votes.
 
         Raises:
-            Definite: it does not list the replica within the node timeout.
+            Definite: they do not list it within the node timeout.
         """
 
         async def is_listed() -> bool:
-            view = await self.view(primary)
-            return replica in view and view[replica].primary_id == view[primary].id
+            views = await asyncio.gather(*map(self.view, primaries))
+            return all(
+                replica in view and view[replica].primary_id == primaries[primary].id
+                for view in views
+            )
 
         if not await _eventually(is_listed, self._node_timeout_s):
-            raise Definite("no-replica", f"{primary} does not list {replica} as its replica")
+            raise Definite("no-replica", f"not all primaries list {replica} as a replica")
 
     async def fail_over(self, primary: str, preferred: str) -> None:
         """Promote a replica of ``primary``, if possible ``preferred``, with CLUSTER FAILOVER.
@@ -247,7 +252,7 @@ class Admin:
                         break
             else:
                 raise Definite("no-replica", f"{primary} has no replica that is in sync")
-            await self._await_listing(primary, name)
+            await self._await_listing(name, primary, primaries)
             # Within this time, Redis 7.0 promotes a replica again without a new election.
             if time.monotonic() < self._next_election_s.get(name, 0):
                 raise Definite("busy", f"the last election of {name} was too recent")
