@@ -211,6 +211,9 @@ STORE = click.option(
     help="Directory in which test results are stored.",
 )
 LOAD = setting_option(SETTINGS["load"])
+VERBOSE = click.option(
+    "--verbose", is_flag=True, help="Print the verdict's full lists, instead of their counts."
+)
 JSON = click.option(
     "--json", "as_json", is_flag=True, help="Print the result as one JSON object on stdout."
 )
