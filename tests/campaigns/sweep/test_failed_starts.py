@@ -66,6 +66,12 @@ def test_a_failed_start_is_a_lead_that_can_be_replayed_and_verified(tmp_path):
     assert "GONE: program-down" in done.stdout
 
 
+def test_a_failed_start_is_a_lead_even_if_the_time_runs_out_during_its_repetition(tmp_path):
+    record = sweep(tmp_path, "exits", "--ready-s=600", "--minutes=0.7", "--fail-on=leads")
+    (lead,) = record["leads"]
+    assert (record["reason"], lead["harm"], lead["is_repeated"]) == ("budget", "down", False)
+
+
 @pytest.mark.parametrize(
     ("reaction", "expected"),
     [

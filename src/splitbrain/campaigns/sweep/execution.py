@@ -38,7 +38,7 @@ from splitbrain.campaigns.sweep.parallel.sharing import (
     footprint_of,
     output_files,
 )
-from splitbrain.campaigns.sweep.planning.failed_starts import faults_cause
+from splitbrain.campaigns.sweep.planning.failed_starts import FailedStartLead, faults_cause
 from splitbrain.campaigns.sweep.planning.verdict import conclude, labeled
 from splitbrain.campaigns.sweep.searching.batch import AttemptBatch
 from splitbrain.campaigns.sweep.searching.executor import Executor
@@ -265,7 +265,14 @@ class Sweeper:
             return
         findings.obstacle = "budget", str(overdue)
         findings.advice += [("stopped", f"at {position}") for position in self._positions[:3]]
-        if failure := self._trials.unconfirmed:
+        failure = self._trials.unconfirmed
+        if failure and failure.failed_start and not findings.has_check:
+            findings.failed_starts.append(
+                FailedStartLead(
+                    failure.failed_start, failure.schedule, failure.directory, is_repeated=False
+                )
+            )
+        elif failure:
             record = failure.record
             text = (
                 f"attempt {record.number} failed, but was not confirmed in time: {record.text}"
@@ -528,7 +535,7 @@ class Sweeper:
             report_states(trials, self._search.examiner, self.directory, self._repeat)
         if starts := findings.failed_starts:
             findings.leads[:0] = [start.record(self._repeat) for start in starts]
-            if LEADS in trials.settings.fail_on:
+            if LEADS in trials.settings.fail_on and starts[0].is_repeated:
                 findings.confirmed_lead = starts[0].schedule
         verdict, reason, sentence, lines = conclude(findings, trials.plan, trials.settings)
         if reason == DRY_RUN:

@@ -40,7 +40,7 @@ class FailedStart(NamedTuple):
 
 @dataclass
 class FailedStartLead:
-    """A failed start that has recurred.
+    """A failed start that has recurred, or whose repetition was cut short by the time limit.
 
     Attributes:
         run: the directory of the attempt with ``schedule``.
@@ -51,6 +51,7 @@ class FailedStartLead:
     schedule: AttemptSchedule
     run: str
     others: set[AttemptSchedule] = field(default_factory=set)
+    is_repeated: bool = True
 
     def record(self, repeat: Callable[[Sequence[str]], str]) -> Lead:
         """``repeat`` returns the command for the texts of a schedule."""
@@ -66,6 +67,7 @@ class FailedStartLead:
             attempts=len({self.schedule, *self.others}),
             run=self.run,
             repeat_command=repeat(self.schedule.texts),
+            is_repeated=self.is_repeated,
             check_usage="add --check true, because a program that stays down fails every check",
         )
 

@@ -51,6 +51,8 @@ def report_states(
         record = replace(
             _lead(lead, repeat), rows=layout.rows(lead.first), baseline=_baseline(trials, lead)
         )
+        if doubt := _intermittence(trials, comparison, lead):
+            record = replace(record, cause=f"{record.cause}, {doubt}")
         starter = examiner.starters.get(lead.schedule)
         if isinstance(starter, StarterCheck):
             checks += 1
@@ -76,6 +78,16 @@ def report_states(
         findings.states.append(
             ("hidden", "values that may be private; show_values (--show-values) reveals them")
         )
+
+
+def _intermittence(trials: SweepTrials, comparison: StateComparison, lead: ExaminedLead) -> str:
+    """A rare random value can recur by chance, and a race can fail to, so the counts are stated."""
+    outcomes = [each for each in trials.outcomes if each.schedule == lead.schedule]
+    deviations = filter(None, map(comparison.deviation, outcomes))
+    recurrences = sum(map(lead.first.resembles, deviations))
+    if recurrences == len(outcomes):
+        return ""
+    return f"but only in {recurrences} of {len(outcomes)} tries, so chance may be the cause"
 
 
 def _baseline(trials: SweepTrials, lead: ExaminedLead) -> str:
