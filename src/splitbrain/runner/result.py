@@ -16,6 +16,7 @@ from splitbrain.results.anomaly_kinds import AnomalyKind
 from splitbrain.results.json_encoding import encode_json
 from splitbrain.results.runs import StoredRun, read_run
 from splitbrain.results.stored_result import decode_result, stored_suspect, with_suspect
+from splitbrain.results.verdict_layout import Entry
 from splitbrain.results.verdict_text import VerdictText, verdict_text
 from splitbrain.runner.checking.evaluation import EXIT_CODES
 
@@ -51,6 +52,7 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             including those that the run did not reach.
         digest: the SHA-256 of history.jsonl. Simulations of the same spec have the same digest.
         in_memory: the recording of a run that has no directory.
+        entries: the label and the text of each line of the verdict, in its brief and its full form.
     """
 
     spec: TestSpec
@@ -71,6 +73,7 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     in_memory: StoredRun | None = None
     details: tuple[str, ...] = ()
     declared: Mapping[str, str] = {}
+    entries: tuple[Entry, ...] = ()
 
     @property
     def verdict(self) -> Verdict:

@@ -521,6 +521,7 @@ class _Execution:
             result=with_suspect(result, text.suspect),
             sentence=text.sentence,
             details=text.details,
+            entries=text.entries,
             operations=recording.operations,
             seconds=self._seconds,
             again=rerun_command(

@@ -18,6 +18,7 @@ from splitbrain.results.text import (
     value_text,
     visible,
 )
+from splitbrain.results.verdict_layout import Entry, Label
 
 HEADLINE_WORDS_MAX: Final = 14
 """The first line has at most 15 words, and one of them is the verdict."""
@@ -62,6 +63,12 @@ class VerdictText(msgspec.Struct, frozen=True, kw_only=True):
     def sentence(self) -> str:
         """The first line, such as ``INVALID: lost write on key 5``."""
         return f"{self.verdict.upper()}: {self.headline}"
+
+    @property
+    def entries(self) -> tuple[Entry, ...]:
+        """The lines below the first one, for ``lay_out``."""
+        totals = [Entry(Label.TESTED, self.totals)] if self.totals else []
+        return (*(Entry(label, text) for label, text in self.evidence), *totals)
 
     @property
     def details(self) -> tuple[str, ...]:
