@@ -325,6 +325,9 @@ class Roles:
         """A field divides the operations, or those on one key, into groups.
 
         A server is never a key, because a split brain looks like separate objects.
+
+        A field may extend a key if it is named like a table. In an invalid history, it also may if
+        several groups are written and read in turns, unless it is named like a location.
         """
         calls = self._calls
         has_keys = any(call.invoke.key is not None for call in calls)
@@ -357,7 +360,13 @@ class Roles:
                 yield msgspec.structs.replace(reading, verdicts=_INVALID)
 
     def conditions(self) -> Iterator[Reading]:
-        """The requests of writes have a field that is named like a condition, or repeats."""
+        """The requests of writes have a field that is named like a condition, or repeats.
+
+        A field also fits if it holds a mode such as NX, or the key's earlier values. If reads have
+        more than a placeholder in it, it must repeat, and either be named like a version or be
+        greater in each read than in its write. A tag fits if it differs between each write and its
+        reads.
+        """
         writes = [call for call in self._ok if call.f in ("put", "write", "delete", "append")]
         reads = [call for call in self._calls if call.f in READS]
         for path in _paths(map(self._sent, writes)):
@@ -459,7 +468,12 @@ class Roles:
         return ". ".join(advice)
 
     def outcomes(self) -> Iterator[Reading]:
-        """A response has a flag, a field that is named like a status, or the text of an error."""
+        """A response has a flag, a field that is named like a status, or the text of an error.
+
+        In updates, the field may also hold opposites (1 and 0, 200 and 409, X and NOT_X) or, in an
+        invalid history, a few repeated values. A record of retries, such as ``last_error``, does not
+        fit.
+        """
         for path in _paths(call.response for call in self._calls):
             if any(is_named(part, "retry") for part in path.split(".")) and (
                 self._has_events or not is_named(path, "status")

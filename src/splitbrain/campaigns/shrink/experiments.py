@@ -150,6 +150,10 @@ class Experiments:
         return max(reversed(self.path[1:] or self.path), key=reliability)
 
     def _open_arms(self, base: TestSpec, candidates: Sequence[Candidate]) -> list[TestSpec]:
+        """Return the tests that need further runs.
+
+        A comparison ends if its base passes all of its first ``attempts`` runs.
+        """
         limit = _COMPARISON_FACTOR * self._attempts
         counts = self.counts(base)
         is_too_rare = (

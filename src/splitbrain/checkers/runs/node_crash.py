@@ -259,6 +259,11 @@ def _logged_anomaly(op: Op) -> Anomaly:
 
 
 def _anomaly(op: Op, panic: Op | None, lost_power_ns: int | None = None) -> Anomaly:
+    """Describe an exit, and quote its most likely reason.
+
+    That is a logged panic, or else the last message with a fatal level, the last Java exception or
+    the last line, among the last ``LOG_LINES_MAX`` lines.
+    """
     value = value_of(op)
     reason = str(value.get("reason") or "no reason given")
     log = [str(line) for line in value.get("log") or ()][-LOG_LINES_MAX:]

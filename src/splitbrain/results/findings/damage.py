@@ -7,6 +7,10 @@ depends on which replica returned it.
 Wrong data also causes wrong responses, such as stale reads and missing watch events. Those that
 begin with the damage are listed with it, but do not become its *symptoms*. Another bug may cause the
 same kind of response, and must remain a separate finding when it does so in another run.
+
+The responses that damage explains are those within ``_SAME_TIME_NS`` of its beginning, those that
+concern only diverged keys, later lost events of a watch, and later unspecific anomalies. The events
+of a watch are never linked by their operation or key.
 """
 
 from __future__ import annotations

@@ -46,7 +46,10 @@ _RUNS_PER_CLUSTER = 6
 
 
 def opening_count(inventory: Inventory) -> int:
-    """Return how many of the ``calm_batches`` precede all faults."""
+    """Return how many of the ``calm_batches`` precede all faults.
+
+    A hunt begins without faults if it is simulated, or if the system has no leader.
+    """
     count = len(calm_batches(inventory))
     if inventory.is_simulated:  # they take almost no time
         return count

@@ -112,6 +112,9 @@ class _Job(msgspec.Struct):
         """Whether the hunt's first run has no rate limit, and its main phase is not over.
 
         Such a run is short, and what it finds depends on the number of its operations.
+
+        At most one other cluster therefore starts with it, and further ones join its main phase only
+        if the CPUs have room.
         """
         is_over = (
             self.heartbeat.phase not in ("start", "main") or self.heartbeat.later_directories
@@ -257,6 +260,7 @@ class ClusterWorkers:
         return job.heartbeat.slow_recovery_s + self._clock() - job.heard_s
 
     def _report_wait(self, job: _Job) -> None:
+        """Warn about a slow recovery, unless the system has survived one that took half as long."""
         waited_s = self._waited_s(job)
         if job.is_reported or job.stopped_s is not None or waited_s <= self._reports_after_s:
             return

@@ -31,8 +31,11 @@ from splitbrain.substrates.proxy import HeldCall
 _LATE_REPLY_S: Final = 0.3
 """How long the callee gets to execute a late request, before the fault counts as over."""
 _HEAD_START_S: Final = 0.25
+"""How long a caller's other threads get to respond to the test, before it is killed."""
 _HEAD_STARTS_MAX: Final = 8
+"""A program that keeps computing gets this many such waits."""
 _REST_OF_REPLY_S: Final = 0.05
+"""How long a callee gets to send the rest of its reply, before it is killed."""
 
 Record = Callable[[str, dict[str, Any]], None]
 """Writes a nemesis operation, given its function and its value."""

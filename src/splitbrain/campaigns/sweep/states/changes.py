@@ -2,6 +2,8 @@
 
 A change contains the application's values, which stay in memory. ``display`` decides which of them
 may be shown.
+
+The rows before and after an attempt are matched by their primary keys.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Parses stored values into fields, so that they can be compared part by part."""
+"""Parses stored values into fields, so that they can be compared part by part.
+
+JSON is compared field by field, and any other text word by word.
+"""
 
 from __future__ import annotations
 

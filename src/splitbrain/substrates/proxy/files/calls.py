@@ -80,7 +80,10 @@ class FileCalls:
         return FileCall(FILE, shorten(f"{change.kind} {name}"), change.kind != "sync", digests)
 
     def _concerns_log(self, change: FileChange) -> bool:
-        """A log has the name of one, its first write looks like one, and it is never synced."""
+        """A log has the name of one, its first write looks like one, and it is never synced.
+
+        It remains a log when it is renamed.
+        """
         path = change.source or change.path
         if change.database or not _LOG_NAME.search(path):
             return False

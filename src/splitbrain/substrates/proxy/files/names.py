@@ -27,6 +27,9 @@ class FileNames:
 
     A new word is also masked if it takes the place of an ID of an earlier attempt.
 
+    Both rules apply only to words of at least ``_RANDOM_LENGTH_MIN`` characters, and the ID must
+    have had the same length.
+
     >>> names = FileNames()
     >>> names.mask("objects/ab/order-17.json"), names.mask("db.sqlite3-wal")
     ('objects/?/?.json', 'db.sqlite3-wal')

@@ -4,6 +4,9 @@ If the client ends its side promptly after one message, the call ``/pkg.Service/
 request and the server's first message or status. Otherwise, the stream begins with a call whose
 signature ends with ``open``, and which has no reply. Every other message is a call by itself, ending
 with ``send`` or ``receive``. The status that follows them is the call ``end``.
+
+A first message that is too large to withhold (32 KB) is named like a unary call. A unary request
+that follows its headers by more than ``WAIT_S`` gets an additional ``open``.
 """
 
 from __future__ import annotations
