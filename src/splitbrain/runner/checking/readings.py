@@ -206,6 +206,11 @@ def initial_readings(recorded: Recorded, fields: FieldMap, verdict: str) -> Iter
 def _wrapper_readings(
     recorded: Recorded, fields: FieldMap, verdict: str, results: Sequence[Any]
 ) -> Iterator[Reading]:
+    """Yield the members that may be initial values.
+
+    Such a member is named like one, or holds a value that was never written, but was read or is
+    paired with a key.
+    """
     history, wrapper = recorded.history, recorded.settled.remarks.wrapper
     arguments = [op.value for op in history if op.type == "invoke" and op.value is not None]
     written, types = _words(arguments), set(map(type, arguments))
