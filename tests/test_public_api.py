@@ -27,7 +27,7 @@ PUBLIC = {
         Compacted WatchBatch WatchEvent WatchStart report_revision always sometimes
         FaultInjector Harm HarnessError History Injection KvClient Limit LinearizableChecker
         ObjectPage StoredObject Observation Op Play sequence Service Stack Sweep
-        Note Statement
+        Note Statement FaultWording
         Options CoveragePoint Program ProgramSystem Proof RequestError Result RunResult SequentialObject
         Shape SqlSystem Step Stream System Taken TestSpec Undecodable Undetermined Unsupported
         Versioned Workload __version__ bundled check fault kv_ops maintenance operation option outcome

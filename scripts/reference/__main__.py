@@ -1,11 +1,11 @@
-"""Writes the reference pages: ``python -m scripts.reference [--check]``."""
+"""Writes the reference pages and the faults' wordings: ``python -m scripts.reference [--check]``."""
 
 from __future__ import annotations
 
 import argparse
 from pathlib import Path
 
-from scripts.reference import api, cli, components, generators, support
+from scripts.reference import api, cli, components, generators, support, wordings
 
 DOCS = Path(__file__).parents[2] / "docs"
 PAGES = {
@@ -32,6 +32,7 @@ def main() -> None:
     check = parser.parse_args().check
     databases = DOCS / "databases" / "README.md"
     texts = {databases: support.with_table(databases.read_text(encoding="utf-8"))}
+    texts[wordings.PATH] = wordings.text()
     for name, page in PAGES.items():
         title, *blocks = (block.strip("\n") for block in page() if block)
         texts[DOCS / name] = "\n\n".join([title, NOTICE, *blocks]) + "\n"

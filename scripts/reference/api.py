@@ -54,7 +54,7 @@ TOPICS = {
         "Checker checker_scope History Op Result Statement Note Anomaly Step Observation Budget"
     ),
     "Models": "SequentialObject ANY LinearizableChecker",
-    "Faults": "fault FaultInjector RunContext Injection Proof Shape Harm Stream",
+    "Faults": "fault FaultInjector FaultWording RunContext Injection Proof Shape Harm Stream",
     "Fault sequences": "sequence Play",
     "Simulation": "CoveragePoint Agreement",
 }

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from splitbrain.contracts.deployment import Deployment
     from splitbrain.contracts.evidence import Evidence
     from splitbrain.contracts.fault import Fault, Injection, Limit, Proof, Shape
+    from splitbrain.contracts.fault_wording import FaultWording
     from splitbrain.contracts.objects import ObjectPage, StoredObject
     from splitbrain.contracts.option import Options, option
     from splitbrain.contracts.revisions import report_revision
@@ -128,6 +129,7 @@ __all__ = [
     "Fault",
     "FaultInjector",
     "FaultModel",
+    "FaultWording",
     "Footprint",
     "Grpc",
     "Harm",
@@ -240,6 +242,7 @@ _HOMES = {
     "Fault": "splitbrain.contracts.fault",
     "FaultInjector": "splitbrain.nemesis.base",
     "FaultModel": "splitbrain.contracts.declarations",
+    "FaultWording": "splitbrain.contracts.fault_wording",
     "Footprint": "splitbrain.checkers.transactions.evidence",
     "GO_DURATION_UNITS": "splitbrain.systems.common.sessions",
     "Grpc": "splitbrain.env.grpc_channels",

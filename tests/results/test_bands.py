@@ -39,7 +39,7 @@ def client(time_ns: int, process: int, kind: Any) -> Op:
         ("kill", ("n2",), {}, "n2 was killed"),
         ("pause", ("n1", "n3"), {}, "n1 and n3 were paused"),
         ("clock-jump", ("n4",), {"delta_ms": 500}, "the clock of n4 jumped forward by 500 ms"),
-        ("admin", (), {}, "admin"),
+        ("admin", ("n1",), {}, "an admin action was run on n1"),
         ("partition", (), {"cut": both_ways(*[("n2", n) for n in NODES if n != "n2"])},
          "n2 was partitioned from the other nodes"),
         ("partition", (),
@@ -57,7 +57,7 @@ def client(time_ns: int, process: int, kind: Any) -> Op:
          "the links n1\u2192n2 and n2\u2192n3 were cut"),
         ("partition", (), {"cut": both_ways(*[(a, b) for a in ("n1", "n2") for b in ("n4", "n5")])},
          "n1 and n2 were partitioned from n4 and n5"),
-        ("partition", ("n1",), {"cut": "nonsense"}, "partition on n1"),
+        ("partition", ("n1",), {"cut": "nonsense"}, "n1 was partitioned from other nodes"),
         ("partition", ("n1",), {"cut": [7, None]}, "no link was cut"),
     ],
 )  # fmt: skip

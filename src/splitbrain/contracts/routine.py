@@ -10,6 +10,7 @@ from typing import Any, Final, Literal, TypeVar, overload
 import msgspec
 
 from splitbrain.contracts.fault import RESERVED_NAMES
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.contracts.spec import TestSpec
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -44,6 +45,7 @@ class Routine(msgspec.Struct, frozen=True, kw_only=True):
     decreases: bool = False
     on: str = "one"
     keeps_data: bool = False
+    wording: FaultWording | None = None
 
     def unavailable(self, spec: TestSpec) -> str | None:
         return self.unless(spec) if self.unless else None
@@ -97,6 +99,7 @@ def maintenance(
     on: Literal["one", "leader", "follower", "all"] = "one",
     keeps_data: bool = False,
     unless: Unless | None = None,
+    wording: FaultWording | None = None,
 ) -> Callable[[F], F]:
     """Declare that the method ``NAME(self, node)`` of a deployment is a maintenance action.
 
@@ -115,6 +118,7 @@ def maintenance(
             versions. Only such actions may run in existing containers.
         unless: a function that takes the ``TestSpec`` and returns why the test cannot use the
             action, or None if it can.
+        wording: how verdicts describe the action.
 
     Raises:
         TypeError: the method or the probe has other parameters.
@@ -139,6 +143,7 @@ def maintenance(
             decreases=decreases,
             on=on,
             keeps_data=keeps_data,
+            wording=wording,
         )
         setattr(method, MARK, routine)
         return method

@@ -25,6 +25,7 @@ from typing import Any, ClassVar, TypeVar
 import msgspec
 
 from splitbrain.contracts.fault import Fault, Injection, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.option import Options
 from splitbrain.contracts.spec import TestSpec
@@ -59,6 +60,8 @@ class FaultInjector:
         name: the name of the fault. Its operations are called ``start-NAME`` and ``stop-NAME``.
         description: one sentence for ``splitbrain list faults``.
         legend: a short label for the legend of a report.
+        wording: a ``FaultWording``, with which verdicts describe the fault. A subclass that has
+            another name does not inherit it.
         one_shot: whether the fault is over when ``start`` returns, so that ``stop`` is not needed.
         members: a tuple of fault classes, which makes this class a group of faults. Each time the
             group is injected, one of its members is chosen at random and injected instead.
@@ -94,6 +97,7 @@ class FaultInjector:
     name: ClassVar[str] = ""
     description: ClassVar[str] = ""
     legend: ClassVar[str] = ""
+    wording: ClassVar[FaultWording | None] = None
     one_shot: bool = False
     members: ClassVar[tuple[type[FaultInjector], ...]] = ()
     scheduled_only: ClassVar[bool] = False
@@ -268,6 +272,18 @@ class FaultInjector:
         other_fault = self.ledger.disturbance((name,), HOLDS & ~Harm.PAUSED)
         if other_fault is None and node.state().status in ("exited", "killed"):
             await node.restart()
+
+
+def declared_wording(fault: type[FaultInjector]) -> FaultWording | None:
+    """Return the wording that was declared for a fault under its current name.
+
+    A plugin's unrelated attribute ``wording`` is ignored.
+    """
+    for owner in fault.__mro__:
+        wording = vars(owner).get("wording")
+        if isinstance(wording, FaultWording) and getattr(owner, "name", "") in ("", fault.name):
+            return wording
+    return None
 
 
 class FaultSet(msgspec.Struct, frozen=True):

@@ -32,6 +32,7 @@ from functools import partial
 from typing import Any, ClassVar
 
 from splitbrain.contracts.fault import RESERVED_NAMES, Fault, Injection, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.contracts.test import RunContext
 from splitbrain.errors import HarnessError, describe_origin
 from splitbrain.harness.validate import is_permanent, short_repr
@@ -50,6 +51,7 @@ def fault(
     probe: Observe | None = None,
     *,
     kind: Fault | None = None,
+    wording: FaultWording | None = None,
     hurt: Action | None = None,
     mend: Action | None = None,
     seen: Observe | None = None,
@@ -72,6 +74,7 @@ def fault(
             before ``inject`` and True after it.
         kind: the kind of fault that the substrate must support and prepare for. For example, use
             ``Fault.CLOCK_JUMP`` to change the clocks of real programs.
+        wording: how verdicts describe the fault.
 
     Raises:
         ValueError: the name is malformed, or is reserved for a built-in fault.
@@ -109,6 +112,7 @@ def fault(
     attributes = {
         "name": name,
         "description": "A custom fault that is defined by a plugin.",
+        "wording": wording,
         "kind": kind,
         "functions": functions,
         "inner": staticmethod(functions["inject"]),

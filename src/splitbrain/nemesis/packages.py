@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext, suppress
 from functools import partial
@@ -13,6 +14,7 @@ import msgspec
 from splitbrain.checkers.bands import ONE_SHOT
 from splitbrain.contracts.director import Controls
 from splitbrain.contracts.fault import STOPPING_FAULTS, Fault, Injection, Proof
+from splitbrain.contracts.fault_wording import WORDING, bundled_wordings
 from splitbrain.contracts.generator import Generator
 from splitbrain.contracts.test import FaultPackage, RunContext
 from splitbrain.errors import HarnessError
@@ -27,6 +29,7 @@ from splitbrain.nemesis.base import (
     FaultInjector,
     FaultSet,
     checked_call,
+    declared_wording,
     gather_in_order,
 )
 from splitbrain.nemesis.chains import chain_schedule
@@ -146,6 +149,9 @@ class FaultNemesis:
         # flag.
         if injector.one_shot and injection.fault not in ONE_SHOT:
             completion.value["over"] = True
+        wording = declared_wording(type(injector)) if op.f.startswith("start-") else None
+        if wording is not None and wording != bundled_wordings().get(injection.fault):
+            completion.value[WORDING] = json.loads(msgspec.json.encode(wording))
         leaders = self._context.leaders.pop(injection.id, None)
         if leaders is not None:
             ext[FAULT_LEADERS] = list(leaders)

@@ -22,12 +22,14 @@ from splitbrain.checkers.bands import (
     removes_pod,
     value_of,
 )
-from splitbrain.checkers.first_write import CRASHES
+from splitbrain.checkers.first_write import CRASHES, POD_CRASHES
+from splitbrain.contracts.fault_wording import WORDING, FaultWording
 from splitbrain.contracts.spec import LeftOut, ScheduledFault, TestSpec
 from splitbrain.history.history import History, Mispaired
 from splitbrain.history.op import NEMESIS, Op
+from splitbrain.results.fault_text import fault_sentence, plain_wording, wording_by_name
 from splitbrain.results.stored_result import TriedFault
-from splitbrain.results.text import and_list, key_text, plural, span
+from splitbrain.results.text import and_list, key_text, plural
 
 _FAILED_NODE: Final = re.compile(r"NodeFailed: node (\S+): ")
 """The error of a fault that restarted a node, which then did not become ready."""
@@ -113,9 +115,11 @@ class Application(msgspec.Struct, frozen=True, kw_only=True):
         return self.fault in CRASHES or self.removes_pod
 
     @property
-    def consequence(self) -> str:
-        """The effect on the targets, worded to follow "n1 was", or ""."""
-        return (_POD_CONSEQUENCES if self.removes_pod else CONSEQUENCES).get(self.fault, "")
+    def wording(self) -> FaultWording:
+        """How the fault is described and counted."""
+        if self.fault in POD_CRASHES and not self.removes_pod:  # it may be a plugin's fault
+            return plain_wording(self.fault)
+        return wording_by_name(self.fault)
 
     def until_ns(self, horizon_ns: int) -> int:
         """Return the end time for charts, which is ``horizon_ns`` if it was never healed."""
@@ -138,6 +142,20 @@ class Application(msgspec.Struct, frozen=True, kw_only=True):
         return "effective" if True in confirmations else "unproven"
 
 
+class WordedApplication(Application, frozen=True, kw_only=True):
+    """A separate class, because the fields of ``Application`` are part of ``compare --json``.
+
+    Attributes:
+        own_wording: the wording that the history has for a plugin's fault.
+    """
+
+    own_wording: FaultWording
+
+    @property
+    def wording(self) -> FaultWording:
+        return self.own_wording
+
+
 def _application(band: Band, history: History) -> Application:
     completion_index = history.completion(band.start)
     completion = history.at(completion_index) if completion_index is not None else None
@@ -149,7 +167,7 @@ def _application(band: Band, history: History) -> Application:
         targets = [failed[1]]
     applied_ns = completion.time_ns if completion is not None else None
     awaits_new_pod = removes_pod(band.fault, observations(band))
-    return Application(
+    application = Application(
         fault=band.fault,
         id=band.id,
         start_ns=band.begin_ns,
@@ -162,6 +180,13 @@ def _application(band: Band, history: History) -> Application:
         error=error,
         ops=(band.start,) if completion_index is None else (band.start, completion_index),
     )
+    if WORDING not in band.value:
+        return application
+    try:
+        wording = msgspec.convert(band.value[WORDING], FaultWording)
+    except msgspec.ValidationError:  # a history from another tool
+        return application
+    return WordedApplication(**msgspec.structs.asdict(application), own_wording=wording)
 
 
 def _scheduled_applications(faults: Iterable[ScheduledFault]) -> list[Application]:
@@ -314,27 +339,6 @@ def target_label(band: Application) -> str:
     return f"{senders} \u2192" if len(sides[0]) <= len(sides[1]) else f"\u2192 {receivers}"
 
 
-CONSEQUENCES: Final = {
-    "kill": "killed",
-    "power": "powered off",
-    "pause": "paused",
-    "oom": "killed for running out of memory",
-    "cpu": "starved of CPU time",
-    "disk-full": "out of disk space",
-    "upgrade": "upgraded",
-    "bit-flip": "restarted with a flipped bit on disk",
-    "truncate": "restarted with truncated data",
-    "stale-block": "restarted with an earlier version of a block on disk",
-}
-"""The effect of each fault on its targets, worded to follow "n1 was"."""
-_POD_CONSEQUENCES: Final = {"delete": "deleted", "evict": "evicted"}
-
-_CLIENT_EFFECTS: Final = {
-    "lost-reply": "some responses to clients were dropped",
-    "late-request": "some requests were delivered after their clients had given up",
-}
-
-
 def describe(band: Application, nodes: Sequence[str] = ()) -> str:
     """Describe a fault in the past tense, such as ``n2 was partitioned from n1 and n3``.
 
@@ -344,23 +348,8 @@ def describe(band: Application, nodes: Sequence[str] = ()) -> str:
     cut = cut_links(band)
     if cut is not None and band.parameters["cut"]:
         return _describe_cut(cut, nodes) + _api_server_clause(band, cut)
-    targets = and_list(band.targets)
-    if band.consequence and targets:
-        return f"{targets} {'was' if len(band.targets) == 1 else 'were'} {band.consequence}"
-    delta_ms = band.parameters.get("delta_ms")
-    if band.fault == "clock-jump" and targets and isinstance(delta_ms, int | float):
-        direction = "forward" if delta_ms > 0 else "backward"
-        return f"the clock of {targets} jumped {direction} by {span(abs(delta_ms) * 1e6)}"
-    delay_ms = band.parameters.get("delay_ms")
-    if band.fault == "delay" and not targets and isinstance(delay_ms, int | float):
-        return f"messages between nodes were delayed by {span(delay_ms * 1e6)}"
-    if band.fault == "client-pause" and "ttls" in band.parameters and not targets:
-        return "a client that held a lock was paused"
-    if "/" in targets and band.fault in ("lost-reply", "late-request"):
-        effect = "lost their responses" if band.fault == "lost-reply" else "were delivered late"
-        return f"some calls from {targets.replace('/', ' to ')} {effect}"
-    name = _CLIENT_EFFECTS.get(band.fault) or band.fault.replace("-", " ")
-    return f"{name} on {targets}" if targets else name
+    sentence = fault_sentence(band.wording, band.targets, band.parameters)
+    return sentence or str(fault_sentence(plain_wording(band.fault), band.targets, {}))
 
 
 def describe_parameters(band: Application, *, cut: bool = True) -> str:

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import asdict
 
-from splitbrain.results.bands import Application, affected_nodes, cut_links
+from splitbrain.results.bands import Application, WordedApplication, affected_nodes, describe
 from splitbrain.results.stored_result import SHARD_FIELD
 from splitbrain.results.text import and_list
 
@@ -34,8 +34,8 @@ class _Group(NamedTuple):
     shard: str
 
 
-class _WithLeaders(Application, frozen=True, kw_only=True):
-    """A separate class, because the fields of ``Application`` are part of ``compare --json``."""
+class _WithLeaders(WordedApplication, frozen=True, kw_only=True):
+    """A fault with the leaders at its start."""
 
     names: tuple[str, ...]
     clause: str
@@ -69,7 +69,7 @@ def with_leaders(
         recorded_leaders = [recorded] if isinstance(recorded, str) else []
         leaders = queried.get(first_op, recorded_leaders) or shards
         hit = affected_nodes(band)
-        subjects = hit if _is_about_nodes(band) else ()
+        subjects = hit if _is_about_nodes(band, hit, nodes) else ()
         services = {
             group.service: node
             for group, node in by_group.items()
@@ -89,17 +89,17 @@ def with_leaders(
         if not clauses:
             clauses.append("the leader was unknown")
         clause = f" when {' and '.join(clauses)}" if hit else ""
+        fields = asdict(band) | {"own_wording": band.wording}
         described.append(
-            _WithLeaders(**asdict(band), names=(*leaders, *services.values()), clause=clause)
+            _WithLeaders(**fields, names=(*leaders, *services.values()), clause=clause)
         )
     has_leaders = len(nodes) != 1 and any(band.leaders for band in described)
     return described if has_leaders else list(bands)
 
 
-def _is_about_nodes(band: Application) -> bool:
-    """Whether "it" can refer to the affected node. A one-way cut is described by its messages."""
-    links = cut_links(band) or set()
-    return all((receiver, sender) in links for sender, receiver in links)
+def _is_about_nodes(band: Application, hit: Sequence[str], nodes: Sequence[str]) -> bool:
+    """Whether "it" can refer to the affected node, which must be the subject of the sentence."""
+    return describe(band, nodes).startswith(and_list(hit) + " ")
 
 
 def _subject(leaders: Sequence[str], hit: Sequence[str]) -> str:

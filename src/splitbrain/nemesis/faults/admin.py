@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Sequence
 
 from splitbrain.contracts.fault import Injection, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.nemesis.base import FaultInjector
 
 _POLLS = 10
@@ -25,6 +26,10 @@ class AdminAction(FaultInjector):
         "Runs an administrative action, such as a leader transfer (only in a fault schedule)."
     )
     legend = "admin action"
+    wording = FaultWording(
+        "admin action",
+        ("the admin action {action} was run on {nodes}", "an admin action was run on {nodes}"),
+    )
     one_shot = True
     scheduled_only = True
 

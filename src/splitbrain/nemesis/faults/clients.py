@@ -22,6 +22,7 @@ from splitbrain.checkers.runs.undecodable import undecodable
 from splitbrain.checkers.workloads.lock import PAUSED_S
 from splitbrain.contracts.clients import Call, DriverOptions, LeaseOptions
 from splitbrain.contracts.fault import Injection, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
@@ -391,6 +392,15 @@ class LostReply(MessageFault):
     name = "lost-reply"
     description = "Lets requests reach the server, and drops their responses."
     legend = "replies to clients lost"
+    wording = FaultWording(
+        "lost reply",
+        (
+            "some calls {calls} lost their responses",
+            "some responses of {nodes} were dropped",
+            "some responses to clients were dropped",
+        ),
+        plural="lost replies",
+    )
     holds = "reply"
     optional_parameters = ("share", "after_ms", "ending")
 
@@ -434,6 +444,13 @@ class LateRequest(MessageFault):
     name = "late-request"
     description = "Holds requests until the client has given up, and then delivers them."
     legend = "requests of clients delivered late"
+    wording = FaultWording(
+        "late request",
+        (
+            "some calls {calls} were delivered late",
+            "some requests were delivered after their clients had given up",
+        ),
+    )
     holds = "request"
     optional_parameters = ("share", "after_ms")
 
@@ -547,6 +564,7 @@ class ClientPause(_ClientFault):
     name = "client-pause"
     description = "Pauses a client that holds a lock for longer than the lock's lease."
     legend = "lock holders paused"
+    wording = FaultWording("client pause", "a client that held a lock was paused")
     parameter_ranges: ClassVar[Mapping[str, tuple[float, float]]] = {
         "count": (1, 1000),
         "ttls": (1.1, 50),

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, ClassVar
 
 from splitbrain.contracts.fault import Fault, Injection, Limit, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import ClockReading
@@ -221,6 +222,14 @@ class ClockJump(_ClockFault):
     name = "clock-jump"
     description = "Moves the wall clock of some nodes forward or backward."
     legend = "wall clock jumped"
+    wording = FaultWording(
+        "clock jump",
+        (
+            "the clock of {node} jumped {jump}",
+            "the clocks of {nodes} jumped {jump}",
+            "a clock jumped",
+        ),
+    )
     one_shot = True
     kind = Fault.CLOCK_JUMP
     required_parameters = ("delta_ms",)
@@ -258,6 +267,13 @@ class ClockStrobe(_ClockFault):
     name = "clock-strobe"
     description = "Makes the wall clock of some nodes oscillate between two offsets."
     legend = "wall clock strobes"
+    wording = FaultWording(
+        "clock strobe",
+        (
+            "the clock of {node} jumped back and forth",
+            "the clocks of {nodes} jumped back and forth",
+        ),
+    )
     kind = Fault.CLOCK_STROBE
     required_parameters = ("delta_ms", "period_ms")
     harm = Harm.WALL_CLOCK
@@ -315,6 +331,13 @@ class ClockDrift(_ClockFault):
     name = "clock-drift"
     description = "Makes the clocks of some nodes run too fast or too slow."
     legend = "clocks drift"
+    wording = FaultWording(
+        "clock drift",
+        (
+            "the clock of {node} ran at the wrong speed",
+            "the clocks of {nodes} ran at the wrong speed",
+        ),
+    )
     kind = Fault.CLOCK_DRIFT
     required_parameters = ("rate",)
     options_type = DriftOptions
@@ -376,6 +399,9 @@ class Clock(FaultInjector):
 
     name = "clock"
     description = "Makes the clocks of some nodes jump, oscillate or drift."
+    wording = FaultWording(
+        "clock fault", ("the clock of {node} was wrong", "the clocks of {nodes} were wrong")
+    )
     members = (ClockJump, ClockStrobe, ClockDrift)
 
 

@@ -9,6 +9,7 @@ import msgspec
 
 from splitbrain.checkers.bands import IDLENESS
 from splitbrain.contracts.fault import Fault, Injection, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.contracts.testbed import Observation
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.base import FaultInjector, gather_in_order
@@ -39,6 +40,7 @@ class CpuLimit(FaultInjector):
     name = "cpu"
     description = "Throttles some nodes to a small fraction of one CPU core."
     legend = "node CPU throttled"
+    wording = FaultWording("CPU shortage", "{nodes} {was} starved of CPU time")
     kind = Fault.CPU
     required_parameters = ("cores",)
     optional_parameters = ()

@@ -28,6 +28,7 @@ import msgspec
 from splitbrain.checkers.bands import IDLENESS
 from splitbrain.checkers.runs.node_crash import lines_since_start
 from splitbrain.contracts.fault import Fault, Injection, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.substrate_capabilities import ListsData, provides
 from splitbrain.contracts.system import SystemUnderTest
@@ -296,6 +297,7 @@ class BitFlip(_DataFault):
     name = "bit-flip"
     description = "Flips one bit in a node's data file and restarts the node."
     legend = "bit flipped in a data file"
+    wording = FaultWording("bit flip", "{nodes} {was} restarted with a flipped bit on disk")
     kind = Fault.BIT_FLIP
 
     _positions = (0.02, 0.5)  # in older data
@@ -321,6 +323,7 @@ class Truncate(_DataFault):
     name = "truncate"
     description = "Truncates one of a node's data files and restarts the node."
     legend = "data file truncated"
+    wording = FaultWording("truncated file", "{nodes} {was} restarted with truncated data")
     kind = Fault.TRUNCATE
 
     _positions = (0.3, 0.95)
@@ -350,6 +353,9 @@ class StaleBlock(_DataFault):
         "Restores an earlier version of one block of a node's data, and restarts the node."
     )
     legend = "stale block in a data file"
+    wording = FaultWording(
+        "stale block", "{nodes} {was} restarted with an earlier version of a block on disk"
+    )
     kind = Fault.STALE_BLOCK
 
     _positions = (0.0, 1.0)

@@ -21,6 +21,7 @@ import msgspec
 from splitbrain.checkers.bands import IDLENESS, NODE_EXITED
 from splitbrain.checkers.runs.node_crash import DISK_ERROR_TEXTS, lines_since_start
 from splitbrain.contracts.fault import Fault, Injection, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.base import FaultContext, FaultInjector, gather_in_order
 from splitbrain.nemesis.ledger import HOLDS, Entry, Harm
@@ -125,6 +126,9 @@ class SlowDisk(_DiskFault):
     name = "disk-slow"
     description = "Delays every fsync on some nodes."
     legend = "disk slow"
+    wording = FaultWording(
+        "slow disk", ("the disk of {node} was slow", "the disks of {nodes} were slow")
+    )
     kind = Fault.DISK_SLOW
     required_parameters = ("extra_ms",)
     is_instant = True
@@ -210,6 +214,7 @@ class DiskError(_DiskFault):
     name = "disk-error"
     description = "Makes disk writes on some nodes fail with an I/O error (EIO)."
     legend = "disk I/O errors"
+    wording = FaultWording("disk error", "disk writes on {nodes} failed with I/O errors")
     kind = Fault.DISK_ERROR
     harm = Harm.FAILING
 
@@ -321,6 +326,7 @@ class FullDisk(DiskError):
     name = "disk-full"
     description = "Makes disk writes on some nodes fail because the disk is full (ENOSPC)."
     legend = "disk full"
+    wording = FaultWording("full disk", "{nodes} {was} out of disk space")
     kind = Fault.DISK_FULL
 
     _error = "ENOSPC"

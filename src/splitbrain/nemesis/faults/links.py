@@ -18,6 +18,7 @@ from typing import Any, ClassVar
 import msgspec
 
 from splitbrain.contracts.fault import Cut, Fault, Injection, Proof, Shape
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.contracts.substrate_capabilities import CountsPackets, provides
 from splitbrain.contracts.testbed import LinkCount, distance_ms
 from splitbrain.env.random import Stream
@@ -469,6 +470,10 @@ class Delay(_LinkFault):
     name = "delay"
     description = "Delays the messages between some nodes and the rest of the cluster."
     legend = "messages delayed"
+    wording = FaultWording(
+        "message delay",
+        ("messages {route} were delayed by {delay_ms}", "messages {route} were delayed"),
+    )
     kind = effect = Fault.DELAY
 
 
@@ -484,6 +489,9 @@ class Loss(_LinkFault):
         "Drops a fraction of the messages between some nodes and the rest of the cluster."
     )
     legend = "messages lost"
+    wording = FaultWording(
+        "packet loss", "some messages {route} were lost", plural="packet losses"
+    )
     kind = effect = Fault.LOSS
 
 
@@ -499,6 +507,7 @@ class Duplication(_LinkFault):
     name = "duplication"
     description = "Delivers a fraction of the messages between nodes twice."
     legend = "messages duplicated"
+    wording = FaultWording("message duplication", "some messages {route} were delivered twice")
     kind = effect = Fault.DUPLICATION
 
 
@@ -513,6 +522,9 @@ class Reordering(_LinkFault):
     name = "reordering"
     description = "Delivers a fraction of the messages between nodes out of order."
     legend = "messages reordered"
+    wording = FaultWording(
+        "message reordering", "some messages {route} were delivered out of order"
+    )
     kind = effect = Fault.REORDERING
 
 
@@ -529,6 +541,7 @@ class Corruption(_LinkFault):
         "Corrupts a fraction of the messages between nodes, so that they fail their checksums."
     )
     legend = "messages corrupted"
+    wording = FaultWording("message corruption", "some messages {route} were corrupted")
     kind = effect = Fault.CORRUPTION
     required_parameters = ("corrupt",)
 
@@ -546,6 +559,10 @@ class LowBandwidth(_LinkFault):
     name = "rate"
     description = "Limits the bandwidth between some nodes and the rest of the cluster."
     legend = "bandwidth limited"
+    wording = FaultWording(
+        "bandwidth limit",
+        ("{node}'s bandwidth was limited", "the bandwidth {route} was limited"),
+    )
     kind = effect = Fault.RATE
     required_parameters = ("rate_kbps",)
 
@@ -565,6 +582,9 @@ class StaleMessages(_LinkFault):
     name = "stale-messages"
     description = "Delivers some messages, or copies of them, seconds late (simulation only)."
     legend = "stale messages"
+    wording = FaultWording(
+        "stale-message fault", "some messages {route} arrived long after newer ones"
+    )
     kind = effect = Fault.STALE
     required_parameters = ("stale", "stale_ms")
 
@@ -593,6 +613,9 @@ class Network(FaultInjector):
 
     name = "network"
     description = "Delays, drops, duplicates or reorders the messages between nodes."
+    wording = FaultWording(
+        "network fault", "messages {route} were delayed, lost, duplicated or reordered"
+    )
     members = (Delay, Loss, Duplication, Reordering)
     first_alone = True
 
@@ -610,6 +633,7 @@ class OneWayDelay(FaultInjector):
         "Delays either the incoming or the outgoing messages of one node by up to two "
         "election timeouts."
     )
+    wording = FaultWording("one-way delay", "messages were delayed in one direction")
     members = (Delay,)
     first_alone = True
 
@@ -753,6 +777,9 @@ class ClientDelay(_ClientLinkFault):
     name = "client-delay"
     description = "Delays the messages between clients and some nodes."
     legend = "client messages delayed"
+    wording = FaultWording(
+        "client message delay", "client messages to and from {nodes} were delayed"
+    )
     effect = Fault.DELAY
 
 
@@ -768,6 +795,11 @@ class ClientLoss(_ClientLinkFault):
         "Drops a fraction of the messages between clients and some nodes (simulation only)."
     )
     legend = "client messages lost"
+    wording = FaultWording(
+        "client message loss",
+        "some client messages to and from {nodes} were lost",
+        plural="client message losses",
+    )
     effect = Fault.LOSS
 
 
@@ -781,6 +813,10 @@ class ClientDuplication(_ClientLinkFault):
     name = "client-duplication"
     description = "Duplicates some of the messages between clients and nodes (simulation only)."
     legend = "client messages duplicated"
+    wording = FaultWording(
+        "client message duplication",
+        "some client messages to and from {nodes} were delivered twice",
+    )
     effect = Fault.DUPLICATION
 
 
@@ -795,6 +831,10 @@ class ClientNetwork(FaultInjector):
 
     name = "client-net"
     description = "Delays, drops or duplicates the messages between clients and nodes."
+    wording = FaultWording(
+        "client network fault",
+        "client messages to and from {nodes} were delayed, lost or duplicated",
+    )
     members: ClassVar[tuple[type[_ClientLinkFault], ...]] = (
         ClientDelay,
         ClientLoss,

@@ -12,6 +12,7 @@ import msgspec
 
 from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.fault import Injection, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.substrate_capabilities import ErasesData, ExpectsExits, provides
 from splitbrain.contracts.system import SystemUnderTest
@@ -74,6 +75,14 @@ class ChangeMembers(RoutineFault):
     name = "change-members"
     description = "Changes the members of the cluster, by removing and adding nodes."
     legend = "member replaced"
+    wording = FaultWording(
+        "membership change",
+        (
+            "the set of voters was changed to {voters}",
+            "{node} was removed and added again without its data",
+            "the members of the cluster were changed",
+        ),
+    )
     methods = ("members", "remove_node", "add_node")
     min_nodes = 3
     harm = Harm.FAILING | Harm.REPLACED

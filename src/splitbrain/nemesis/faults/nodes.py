@@ -12,6 +12,7 @@ from splitbrain.checkers.bands import IDLENESS
 from splitbrain.checkers.runs.lost_data import discarded_text
 from splitbrain.checkers.runs.outside_files import EMPTY_DISK
 from splitbrain.contracts.fault import Fault, Injection, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.contracts.testbed import OOM_KILLED, LostData, Node, Observation
 from splitbrain.nemesis.base import FaultInjector, gather_in_order
 from splitbrain.nemesis.ledger import Harm
@@ -28,6 +29,7 @@ class Kill(FaultInjector):
     name = "kill"
     description = "Kills some nodes with SIGKILL, and restarts them later."
     legend = "node killed"
+    wording = FaultWording("kill", "{nodes} {was} killed")
     kind = Fault.KILL
     harm = Harm.DEAD
     is_instant = True
@@ -117,6 +119,7 @@ class PowerLoss(Kill):
         "later."
     )
     legend = "node lost power"
+    wording = FaultWording("power loss", "{nodes} {was} powered off", plural="power losses")
     kind = Fault.POWER
 
     async def _take_down(self, node: Node) -> None:
@@ -136,6 +139,9 @@ class OutOfMemory(Kill):
         "Makes the kernel kill some nodes by exhausting their memory, and restarts them later."
     )
     legend = "node killed: out of memory"
+    wording = FaultWording(
+        "out-of-memory kill", "{nodes} {was} killed for running out of memory"
+    )
     kind = Fault.OOM
     is_instant = False
 
@@ -156,6 +162,7 @@ class Pause(Kill):
     name = "pause"
     description = "Suspends every process of some nodes with SIGSTOP, and resumes them later."
     legend = "node paused"
+    wording = FaultWording("pause", "{nodes} {was} paused")
     kind = Fault.PAUSE
     harm = _rival_harm = Harm.PAUSED
 

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from splitbrain.checkers.bands import reaches_no_majority
 from splitbrain.contracts.fault import Cut, Fault, Injection, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.substrate_capabilities import (
     API_SERVER,
@@ -325,6 +326,10 @@ class Partition(FaultInjector):
         "the leader (see the shapes option)."
     )
     legend = "network partitioned"
+    wording = FaultWording(
+        "partition",
+        ("{nodes} {was} partitioned from other nodes", "the network was partitioned"),
+    )
     kind = Fault.PARTITION
     options_type = PartitionOptions
     harm = Harm.LINKS

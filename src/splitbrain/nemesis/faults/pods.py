@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from splitbrain.checkers.bands import POD_GONE, REJECTED
 from splitbrain.contracts.fault import Fault, Injection, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.substrate_capabilities import ReplacesPods, provides
 from splitbrain.contracts.system import SystemUnderTest
@@ -25,6 +26,7 @@ class DeletePod(FaultInjector):
     name = "delete"
     description = "Deletes a pod on Kubernetes, whose controller then replaces it."
     legend = "pod deleted"
+    wording = FaultWording("pod deletion", "{nodes} {was} deleted")
     kind = Fault.KILL
     harm = Harm.DEAD
     one_shot = True
@@ -77,6 +79,7 @@ class EvictPod(DeletePod):
     name = "evict"
     description = "Evicts a pod on Kubernetes, unless its disruption budget forbids that."
     legend = "pod evicted"
+    wording = FaultWording("eviction", "{nodes} {was} evicted")
 
     _evicts = True
 

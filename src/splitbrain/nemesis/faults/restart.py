@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Sequence
 
 from splitbrain.contracts.fault import Injection, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.env.random import Stream
 from splitbrain.errors import Unsupported
 from splitbrain.nemesis.base import FaultInjector
@@ -25,6 +26,10 @@ class RollingRestart(FaultInjector):
     name = "restart"
     description = "Performs a rolling restart, shutting down and restarting one node at a time."
     legend = "rolling restart"
+    wording = FaultWording(
+        "restart",
+        ("{node} was shut down and restarted", "{nodes} were restarted one at a time"),
+    )
     one_shot = True
     optional_parameters = ()
 

@@ -9,6 +9,7 @@ from typing import ClassVar, Final
 
 from splitbrain.contracts.capabilities import routines_of
 from splitbrain.contracts.fault import Injection, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.contracts.routine import Routine
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
@@ -50,6 +51,13 @@ class Transfer(_BriefFault):
     name = "transfer"
     description = "Transfers the leadership to another node."
     legend = "leader transferred"
+    wording = FaultWording(
+        "leader transfer",
+        (
+            "the leadership was transferred from {from} to {to}",
+            "the leadership was transferred",
+        ),
+    )
     methods = ("transfer_leader",)
     min_nodes = 2
     is_instant = True
@@ -189,6 +197,7 @@ class Compact(Maintenance):
     name = "compact"
     description = "Makes nodes discard old versions of their data, or truncate their logs."
     legend = "compacted"
+    wording = FaultWording("compaction", "{nodes} compacted old data")
     methods = ("compact",)
 
 
@@ -222,6 +231,7 @@ def routine_faults(system: SystemUnderTest) -> Mapping[str, type[FaultInjector]]
                 "name": name,
                 "description": text.partition("\n")[0] or "Runs a maintenance action.",
                 "legend": "maintenance action",
+                "wording": routine.wording,
                 "methods": (method,),
                 "routines": routines,
                 "role": routine.on,

@@ -10,6 +10,7 @@ from typing import Any, Final
 from splitbrain.checkers.bands import IDLENESS
 from splitbrain.contracts.binaries import LAUNCH_ID, BinariesOptions
 from splitbrain.contracts.fault import Injection, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.env.random import Stream
@@ -53,6 +54,7 @@ class Upgrade(FaultInjector):
     name = "upgrade"
     description = "Restarts one node at a time on the version in the option upgrade-binaries."
     legend = "node upgraded"
+    wording = FaultWording("upgrade", "{nodes} {was} upgraded")
     one_shot = True
     harm = Harm.ENDING
     slowness = 3

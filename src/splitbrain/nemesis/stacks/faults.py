@@ -20,9 +20,15 @@ from splitbrain.nemesis.stacks.targets import StackTargets, narrowed
 from splitbrain.nemesis.targets import ROLES, SystemFaults
 from splitbrain.nemesis.triggers.call_faults import DroppedRequest, ErrorReply, RejectedRequest
 
+CALL_INJECTORS: Final = {
+    fault.name: fault for fault in (DroppedRequest, RejectedRequest, ErrorReply)
+}
+"""The faults that only stacks have. They strike the call that triggers them."""
+
 _COPIED: Final = (
     "optional_parameters",
     "recorded_parameters",
+    "wording",
     "name", "description", "legend", "harm", "one_shot", "slowness", "runs_in_background", "is_instant",
 )  # fmt: skip
 
@@ -114,6 +120,5 @@ def stack_faults(system: Composite, generic: FaultSet) -> FaultSet:
     kinds = {name: fault.kind for name, fault in generic.injectors.items() if fault.kind}
     kinds |= {name: Fault.CLIENT_LINKS for name in kinds if name.startswith("client-")}
     targets = StackTargets(system, {**kinds, "restart": Fault.KILL}, own)
-    at_calls = {fault.name: fault for fault in (DroppedRequest, RejectedRequest, ErrorReply)}
-    injectors = {**generic.injectors, **own, **at_calls}
+    injectors = {**generic.injectors, **own, **CALL_INJECTORS}
     return FaultSet({**generic.nemeses, **own}, injectors, targets)

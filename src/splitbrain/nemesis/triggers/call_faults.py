@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from splitbrain.contracts.fault import Injection, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.nemesis.base import FaultInjector
@@ -105,6 +106,9 @@ class DroppedRequest(_SingleCallFault):
     name = "dropped-request"
     description = "Drops the request of one call between services."
     legend = "request dropped"
+    wording = FaultWording(
+        "dropped request", ("a call {calls} was dropped", "a call was dropped")
+    )
 
 
 class RejectedRequest(_SingleCallFault):
@@ -113,6 +117,13 @@ class RejectedRequest(_SingleCallFault):
     name = "rejected-request"
     description = "Answers one call between services with an error, without executing it."
     legend = "request rejected"
+    wording = FaultWording(
+        "rejected request",
+        (
+            "a call {calls} got an error and was not executed",
+            "a call got an error and was not executed",
+        ),
+    )
 
 
 class ErrorReply(_SingleCallFault):
@@ -121,3 +132,11 @@ class ErrorReply(_SingleCallFault):
     name = "error-reply"
     description = "Answers one call between services with an error, after executing it."
     legend = "reply replaced with an error"
+    wording = FaultWording(
+        "error reply",
+        (
+            "a call {calls} was executed, but got an error",
+            "a call was executed, but got an error",
+        ),
+        plural="error replies",
+    )

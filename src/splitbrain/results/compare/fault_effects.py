@@ -23,6 +23,21 @@ from splitbrain.results.bands import Application, cut_links
 from splitbrain.results.measurements import Figure, Ints, Measurements
 from splitbrain.results.text import shorten
 
+_CONSEQUENCES: Final = {
+    "kill": "killed",
+    "power": "powered off",
+    "pause": "paused",
+    "oom": "killed for running out of memory",
+    "cpu": "starved of CPU time",
+    "disk-full": "out of disk space",
+    "upgrade": "upgraded",
+    "bit-flip": "restarted with a flipped bit on disk",
+    "truncate": "restarted with truncated data",
+    "stale-block": "restarted with an earlier version of a block on disk",
+}
+"""The faults that are classified by their targets. The words are part of ``compare --json``."""
+_POD_CONSEQUENCES: Final = {"delete": "deleted", "evict": "evicted"}
+
 QUIET: Final = "no fault"
 SEVERAL: Final = "overlapping faults"
 FIGURES: Final[Mapping[str, Figure]] = {
@@ -73,7 +88,8 @@ def kind_of(band: Application, nodes: Sequence[str]) -> str:
     ('leader killed', 'node killed')
     """
     leader = band.parameters.get("leader")
-    if band.consequence and band.targets:
+    consequence = (_POD_CONSEQUENCES if band.removes_pod else _CONSEQUENCES).get(band.fault)
+    if consequence and band.targets:
         if len(nodes) > 1 and set(band.targets) >= set(nodes):
             target = "all nodes"
         elif len(nodes) > 1 and len(band.targets) * 2 > len(nodes):
@@ -82,7 +98,7 @@ def kind_of(band: Application, nodes: Sequence[str]) -> str:
             target = "node"
         else:
             target = "leader" if leader in band.targets else "follower"
-        return f"{target} {band.consequence}"
+        return f"{target} {consequence}"
     cut = cut_links(band)
     if band.fault == "partition" and leader is not None and cut is not None:
         if reaches_no_majority(str(leader), cut, nodes):

@@ -15,6 +15,7 @@ import msgspec
 
 from splitbrain import (
     Deployment,
+    FaultWording,
     Links,
     Node,
     Program,
@@ -225,7 +226,11 @@ class EtcdDeployment(Deployment):
 
         return operations.defragmentations(self.testbed, node)
 
-    @maintenance(probe=_defragmentation_count, keeps_data=True)
+    @maintenance(
+        probe=_defragmentation_count,
+        keeps_data=True,
+        wording=FaultWording("defragmentation", "{nodes} {was} defragmented"),
+    )
     async def defragment(self, node: str) -> None:
         """Rewrites the database file of one etcd member, which blocks its requests."""
         from splitbrain.systems.etcd import operations

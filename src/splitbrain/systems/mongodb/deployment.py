@@ -10,6 +10,7 @@ from splitbrain import (
     Definite,
     Deployment,
     Endpoint,
+    FaultWording,
     Setting,
     TestSpec,
     Undetermined,
@@ -180,7 +181,12 @@ class MongoDBDeployment(Deployment, SavedStates):
     async def _routing_table_version(self, node: str) -> int:
         return await self._cluster.chunk_version(node, self.namespace)
 
-    @maintenance(probe=_routing_table_version, keeps_data=True, unless=_why_no_migration)
+    @maintenance(
+        probe=_routing_table_version,
+        keeps_data=True,
+        unless=_why_no_migration,
+        wording=FaultWording("chunk migration", "a chunk was migrated to another shard"),
+    )
     async def move_chunk(self, node: str) -> None:
         """Migrates a chunk of the test's collection to another MongoDB shard."""
         await self._cluster.move_chunk(node, self.namespace)

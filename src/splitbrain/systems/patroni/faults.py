@@ -15,6 +15,7 @@ from typing import ClassVar, Final
 from splitbrain import (
     Fault,
     FaultInjector,
+    FaultWording,
     Harm,
     HostError,
     Injection,
@@ -154,6 +155,7 @@ class KillPatroni(ComponentFault):
     name = "kill-patroni"
     description = "Kills only Patroni on some nodes of a Patroni cluster."
     legend = "Patroni killed"
+    wording = FaultWording("Patroni kill", "Patroni was killed on {nodes}")
     kind = Fault.KILL
     action = "kill"
     component = "patroni"
@@ -168,6 +170,7 @@ class PausePatroni(ComponentFault):
     name = "pause-patroni"
     description = "Pauses only Patroni on some nodes of a Patroni cluster."
     legend = "Patroni paused"
+    wording = FaultWording("Patroni pause", "Patroni was paused on {nodes}")
     kind = Fault.PAUSE
     action = "pause"
     component = "patroni"
@@ -182,6 +185,7 @@ class KillPostgres(ComponentFault):
     name = "kill-postgres"
     description = "Kills only PostgreSQL on some nodes of a Patroni cluster."
     legend = "PostgreSQL killed"
+    wording = FaultWording("PostgreSQL kill", "PostgreSQL was killed on {nodes}")
     kind = Fault.KILL
     action = "kill"
     component = "postgres"
@@ -197,6 +201,7 @@ class PausePostgres(ComponentFault):
     name = "pause-postgres"
     description = "Pauses only PostgreSQL on some nodes of a Patroni cluster."
     legend = "PostgreSQL paused"
+    wording = FaultWording("PostgreSQL pause", "PostgreSQL was paused on {nodes}")
     kind = Fault.PAUSE
     action = "pause"
     component = "postgres"
@@ -211,6 +216,7 @@ class KillEtcd(ComponentFault):
     name = "kill-etcd"
     description = "Kills only etcd on some nodes of a Patroni cluster."
     legend = "etcd killed"
+    wording = FaultWording("etcd kill", "etcd was killed on {nodes}")
     kind = Fault.KILL
     action = "kill"
     component = "etcd"
@@ -225,6 +231,7 @@ class PauseEtcd(ComponentFault):
     name = "pause-etcd"
     description = "Pauses only etcd on some nodes of a Patroni cluster."
     legend = "etcd paused"
+    wording = FaultWording("etcd pause", "etcd was paused on {nodes}")
     kind = Fault.PAUSE
     action = "pause"
     component = "etcd"
@@ -240,6 +247,11 @@ class PartitionEtcd(ComponentFault):
     name = "partition-etcd"
     description = "Cuts Patroni off from etcd on some nodes, but not from the other members."
     legend = "Patroni cut off from etcd"
+    wording = FaultWording(
+        "partition from etcd",
+        "Patroni on {nodes} was cut off from etcd",
+        plural="partitions from etcd",
+    )
     kind = Fault.PARTITION
     action = "pause"
     component = "relay"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from splitbrain import QUERY_TIMEOUT_S, Setting, maintenance
+from splitbrain import QUERY_TIMEOUT_S, FaultWording, Setting, maintenance
 from splitbrain.systems.common.options import require_own_single_server
 from splitbrain.systems.common.replication import ReplicatedServers, Replication
 from splitbrain.systems.common.saved_states import SavedStates
@@ -95,7 +95,12 @@ class PostgresDeployment(ReplicatedServers, SavedStates):
         )
         return int(await self._execute(node, query))
 
-    @maintenance(probe=_requested_checkpoints, on="leader", keeps_data=True)
+    @maintenance(
+        probe=_requested_checkpoints,
+        on="leader",
+        keeps_data=True,
+        wording=FaultWording("checkpoint", "{nodes} wrote a checkpoint"),
+    )
     async def checkpoint(self, node: str) -> None:
         """Makes the PostgreSQL primary write a checkpoint."""
         await self._execute(node, "CHECKPOINT")
@@ -104,7 +109,12 @@ class PostgresDeployment(ReplicatedServers, SavedStates):
         query = "SELECT coalesce(sum(vacuum_count), 0) FROM pg_stat_user_tables"
         return int(await self._execute(node, query))
 
-    @maintenance(probe=_manual_vacuums, on="leader", keeps_data=True)
+    @maintenance(
+        probe=_manual_vacuums,
+        on="leader",
+        keeps_data=True,
+        wording=FaultWording("vacuum", "{nodes} vacuumed the test's tables"),
+    )
     async def vacuum(self, node: str) -> None:
         """Makes the PostgreSQL primary vacuum and freeze the test's tables."""
         tables = await self._execute(

@@ -11,6 +11,7 @@ from splitbrain import (
     Definite,
     Deployment,
     Endpoint,
+    FaultWording,
     HostError,
     Links,
     Setting,
@@ -174,7 +175,12 @@ class RedisDeployment(Deployment):
         started_count = int(info["aof_rewrites"])
         return started_count - 1 if is_unfinished else started_count
 
-    @maintenance(probe=_completed_rewrites, keeps_data=True, unless=unless_older_than(7, 0))
+    @maintenance(
+        probe=_completed_rewrites,
+        keeps_data=True,
+        unless=unless_older_than(7, 0),
+        wording=FaultWording("AOF rewrite", "the append-only file was rewritten on {nodes}"),
+    )
     async def rewrite_aof(self, node: str) -> None:
         """Makes a Redis or Valkey server rewrite its append-only file."""
         await self.ask(node, "BGREWRITEAOF")

@@ -6,7 +6,15 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-from splitbrain import Definite, Endpoint, Stream, Undetermined, maintenance, operation
+from splitbrain import (
+    Definite,
+    Endpoint,
+    FaultWording,
+    Stream,
+    Undetermined,
+    maintenance,
+    operation,
+)
 from splitbrain.systems.common.options import FailoverOptions
 from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.redis.deployment import RedisDeployment
@@ -125,12 +133,22 @@ class ClusterDeployment(RedisDeployment):
     async def _moved_slots(self, node: str) -> int:
         return await self.cluster.moved_slots(node)
 
-    @maintenance(probe=_moved_slots, unless=why_no_migration)
+    @maintenance(
+        probe=_moved_slots,
+        unless=why_no_migration,
+        wording=FaultWording("slot migration", "slots were migrated to another shard"),
+    )
     async def migrate_slots(self, node: str) -> None:
         """Moves slots of Redis Cluster that are in use to another shard, with MIGRATE."""
         await self.cluster.migrate(node, self._stream, atomically=False)
 
-    @maintenance(probe=_moved_slots, unless=why_no_atomic_migration)
+    @maintenance(
+        probe=_moved_slots,
+        unless=why_no_atomic_migration,
+        wording=FaultWording(
+            "atomic slot migration", "slots were migrated atomically to another shard"
+        ),
+    )
     async def migrate_slots_atomically(self, node: str) -> None:
         """Moves slots that are in use to another shard, with Redis's or Valkey's atomic migration."""
         await self.cluster.migrate(node, self._stream, atomically=True)

@@ -16,6 +16,7 @@ from typing import Any, ClassVar
 import msgspec
 
 from splitbrain.contracts.fault import Injection, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.env.random import Stream
 from splitbrain.systems.minitikv.faults.base import MinitikvFault
 
@@ -154,6 +155,7 @@ class ClientDrop(_ClientFault):
     name = "client-drop"
     description = "Makes clients abandon a transaction midway, leaving its locks behind."
     legend = "clients dropped in transactions"
+    wording = FaultWording("client drop", "some clients abandoned their transactions midway")
 
     _do, _counter = "drop", "dropped"
 

@@ -12,6 +12,7 @@ import msgspec
 
 from splitbrain.cluster.failpoints import PD_POINTS, STORE_POINTS
 from splitbrain.contracts.fault import Injection, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.env.random import Stream
 from splitbrain.errors import RequestError, UnknownName
 from splitbrain.nemesis.ledger import HOLDS, Harm
@@ -65,6 +66,13 @@ class FailPoint(MinitikvFault):
         "and restarts it later."
     )
     legend = "node exited at a fail point"
+    wording = FaultWording(
+        "fail point",
+        (
+            "{nodes} {was} set to exit at the step {point}",
+            "{nodes} {was} set to exit at a fail point",
+        ),
+    )
     admin_action = "failpoint-arm"
     needs_named_steps = True
     harm = Harm.ENDING

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from splitbrain.contracts.fault import Injection, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite
 from splitbrain.systems.minitikv.faults.base import AdminActionFault
@@ -38,6 +39,7 @@ class GarbageCollection(AdminActionFault):
         "still need them."
     )
     legend = "garbage collected"
+    wording = FaultWording("garbage collection", "old versions of keys were garbage-collected")
     admin_action = "gc"
     needs_transactions = True
     slowness = 2

@@ -7,6 +7,7 @@ from functools import partial
 from typing import ClassVar
 
 from splitbrain.contracts.fault import Injection, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.base import gather_in_order
 from splitbrain.systems.minitikv.faults import cluster_view
@@ -72,6 +73,7 @@ class ShuffleLeaders(RegionLeaderTransfer):
     name = "shuffle-leaders"
     description = "Transfers the leadership of every region to another peer."
     legend = "leaders shuffled"
+    wording = FaultWording("leader shuffle", "the leadership of every region was transferred")
     is_instant = False
     optional_parameters = ("to",)
     recorded_parameters = ("regions",)
@@ -112,6 +114,7 @@ class EvictLeader(RegionFault):
     name = "evict-leader"
     description = "Temporarily prevents one store from leading any region."
     legend = "leaders evicted from a store"
+    wording = FaultWording("leader eviction", "{nodes} {was} prevented from leading any region")
     one_shot = False
     admin_action = "pd-evict-leader"
     needs_pd = True
@@ -194,6 +197,13 @@ class PdTransfer(AdminActionFault):
     name = "pd-transfer"
     description = "Transfers the leadership of the placement driver to another member."
     legend = "placement driver leader transferred"
+    wording = FaultWording(
+        "placement driver transfer",
+        (
+            "the placement driver's leadership was transferred from {from} to {to}",
+            "the placement driver's leadership was transferred",
+        ),
+    )
     admin_action = "pd-transfer-leader"
     needs_pd = True
     min_stores = 3

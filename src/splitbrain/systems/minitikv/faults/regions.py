@@ -7,6 +7,7 @@ from typing import ClassVar
 
 from splitbrain.cluster.mvcc.codec import decode_key, encode_key
 from splitbrain.contracts.fault import Injection, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.env.random import Stream
@@ -90,6 +91,7 @@ class Split(RegionFault):
         "Splits a region in two at its midpoint, at a random key or at a recently written key."
     )
     legend = "region split"
+    wording = FaultWording("region split", ("region {region} was split", "a region was split"))
     admin_action = "pd-split-region"
     needs_pd = True
     slowness = 3
@@ -172,6 +174,10 @@ class Merge(Split):
     name = "merge"
     description = "Merges a region into an adjacent region."
     legend = "regions merged"
+    wording = FaultWording(
+        "region merge",
+        ("region {region} was merged into region {into}", "two regions were merged"),
+    )
     admin_action = "pd-merge-region"
     slowness = 5
     caused_moments = MERGE
@@ -247,6 +253,13 @@ class MovePeer(RegionFault):
     name = "move-peer"
     description = "Moves one replica of a region to another store."
     legend = "peer replaced"
+    wording = FaultWording(
+        "replica move",
+        (
+            "a replica of region {region} was moved from {from} to {to}",
+            "a replica was moved to another store",
+        ),
+    )
     admin_action = "pd-move-peer"
     needs_pd = True
     min_stores = 4
@@ -334,6 +347,9 @@ class ShufflePeers(MovePeer):
     name = "shuffle-peers"
     description = "Moves one replica of every region to another store."
     legend = "peers shuffled"
+    wording = FaultWording(
+        "replica shuffle", "one replica of every region was moved to another store"
+    )
     optional_parameters = ()
     recorded_parameters = ("regions",)
 

@@ -16,6 +16,7 @@ from functools import cached_property, partial
 from typing import ClassVar
 
 from splitbrain.contracts.fault import Injection, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.testbed import site_of
@@ -111,6 +112,10 @@ class AddStore(_StoreFault):
     name = "add-store"
     description = "Adds a spare store to the cluster."
     legend = "store added"
+    wording = FaultWording(
+        "store addition",
+        ("{node} was added to the cluster", "a store was added to the cluster"),
+    )
     admin_action = "add-store"
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
@@ -148,6 +153,10 @@ class RemoveStore(_StoreFault):
     name = "remove-store"
     description = "Moves all replicas off a store, and then removes the store from the cluster."
     legend = "store removed"
+    wording = FaultWording(
+        "store removal",
+        ("{node} was removed from the cluster", "a store was removed from the cluster"),
+    )
 
     _keeps_pd_members: ClassVar[bool] = False
 
@@ -222,6 +231,9 @@ class ReplaceStore(RemoveStore):
         "Kills a store permanently, and waits until its replicas are recreated on other stores."
     )
     legend = "store killed permanently"
+    wording = FaultWording(
+        "store replacement", ("{node} was killed permanently", "a store was killed permanently")
+    )
     recorded_parameters = ("spare",)
 
     _keeps_pd_members = True
@@ -284,6 +296,10 @@ class Resize(_StoreFault):
         "Grows the cluster by up to two stores, or shrinks it back to its initial size."
     )
     legend = "cluster resized"
+    wording = FaultWording(
+        "cluster resize",
+        ("the number of stores was changed to {stores}", "the number of stores was changed"),
+    )
     slowness = 5
     caused_moments = ()
     optional_parameters = ("stores",)

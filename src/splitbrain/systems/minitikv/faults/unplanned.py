@@ -12,6 +12,7 @@ from typing import Any
 
 from splitbrain.cluster.mvcc.codec import decode_key
 from splitbrain.contracts.fault import Injection, Proof
+from splitbrain.contracts.fault_wording import FaultWording
 from splitbrain.env.random import Stream
 from splitbrain.systems.minitikv.faults import cluster_view
 from splitbrain.systems.minitikv.faults.base import MERGE, NEW_MEMBERS, SPLIT, RegionFault
@@ -51,6 +52,13 @@ class UnplannedChange(RegionFault):
         "through the placement driver."
     )
     legend = "region changed"
+    wording = FaultWording(
+        "unplanned region change",
+        (
+            "region {region} was changed without the placement driver",
+            "a region was changed without the placement driver",
+        ),
+    )
     admin_action = "split"
     needs_pd = True
     slowness = 2
