@@ -69,8 +69,8 @@ def test_the_double_charge_is_found_and_fixed(tmp_path):
     command, summary = blocks("console")[1].splitlines()
     output = execute(command.removeprefix("$ "))
     assert summary in output
-    assert "at the depth writes" in output
-    assert "noticed a skipped action" in output
+    assert "more faults: --splitbrain-depth calls" in output
+    assert re.search(r"your check noticed \d kinds? of deliberate damage", output)
 
     check, mistake = (line[1:] for line in blocks("diff")[1].splitlines())
     shutil.copy(EXAMPLE / "shop.py", example)
@@ -78,7 +78,7 @@ def test_the_double_charge_is_found_and_fixed(tmp_path):
     (example / "test_shop.py").write_text(test.replace(check, mistake))
     command, *objections = blocks("console")[2].splitlines()
     output = execute(command.removeprefix("$ "))
-    assert "\n".join(objections) in output
+    assert [line for line in objections if line not in output] == []
 
 
 @pytest.mark.deep

@@ -76,8 +76,8 @@ def test_changes_to_files_have_no_replies_and_sqlite_steps_are_folded(tmp_path: 
         "+ 3 calls within SQLite",
     ]
     assert read_run(struck).result.details[:2] == (
-        "  worker -> files  commit a.db   done",
-        "  worker -> files  commit a.db   worker-1 was killed just after it",
+        "  detail     worker -> files  commit a.db   done",
+        "  fault      worker -> files  commit a.db   worker-1 was killed just after it",
     )
 
 

@@ -13,7 +13,16 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from splitbrain.commands.flags import FILE, JSON, LOAD, MINUTES, SECONDS, STORE, join_faults
+from splitbrain.commands.flags import (
+    FILE,
+    JSON,
+    LOAD,
+    MINUTES,
+    SECONDS,
+    STORE,
+    VERBOSE,
+    join_faults,
+)
 from splitbrain.commands.help import VERDICT_EXIT_CODES, Command
 from splitbrain.commands.output import exit_with, sweep_row
 from splitbrain.commands.sweep_display import SweepDisplay
@@ -27,7 +36,7 @@ if TYPE_CHECKING:
 _COUNT = click.IntRange(min=1)
 _COMPOSE_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 _NOT_REPEATED = (
-    *("attempt", "as_json", "junit", "minutes", "preload", "startup"),
+    *("attempt", "as_json", "verbose", "junit", "minutes", "preload", "startup"),
     *("depth", "jobs", "dry_run", "snapshot"),
     *("controls", "compare", "double", "show_values"),
 )
@@ -183,7 +192,7 @@ def _only_check(
             "--controls",
             "--fail-on",
         ),
-        "Output": ("--junit", "--results-dir", "--json"),
+        "Output": ("--junit", "--results-dir", "--verbose", "--json"),
     },
     exit_codes={
         **VERDICT_EXIT_CODES,
@@ -261,7 +270,7 @@ def _only_check(
     multiple=True,
     metavar="PATTERN",
     help="Calls that get no faults, such as 'web->metrics' or 'POST /v1/traces'. The only wildcard "
-    "is *. The verdict lists these calls. Repeatable.",
+    "is *. The verdict counts these calls. Repeatable.",
 )
 @click.option(
     "--startup/--no-startup",
@@ -333,6 +342,7 @@ def _only_check(
     "--junit", type=FILE, help="Write the results to this file as JUnit XML. Default: no file."
 )
 @STORE
+@VERBOSE
 @JSON
 @click.pass_context
 def command(
@@ -351,6 +361,7 @@ def command(
     dry_run: bool,
     junit: Path | None,
     store: Path,
+    verbose: bool,
     as_json: bool,
     **settings: Any,
 ) -> None:
@@ -364,13 +375,15 @@ def command(
     """
     from splitbrain.campaigns.sweep.calls import AttemptSchedule
     from splitbrain.campaigns.sweep.commands import CommandTest
-    from splitbrain.campaigns.sweep.execution import DRY_RUN, Sweeper
+    from splitbrain.campaigns.sweep.execution import Sweeper
     from splitbrain.campaigns.sweep.parallel.copies import (
         CopyCommand,
         CopySweeper,
         take_connection,
     )
     from splitbrain.campaigns.sweep.settings import SweepSettings
+    from splitbrain.campaigns.sweep.verdicts.reasons import DRY_RUN
+    from splitbrain.results.verdict_layout import Form
     from splitbrain.runner.checking.evaluation import EXIT_CODES
 
     connection = take_connection()
@@ -404,6 +417,7 @@ def command(
             is_dry_run=dry_run,
             kills_client=test.has_one_action,
             has_check=check is not None,
+            form=Form.of(verbose=verbose),
         )
         try:
             with sweeper:
@@ -525,12 +539,11 @@ def _repeat_command(ctx: click.Context, texts: Sequence[str]) -> str:
 def _print(sweeper: Sweeper, junit: Path | None, *, as_json: bool) -> None:
     from splitbrain.results.json_encoding import encode_json
     from splitbrain.results.sweep_junit import write_junit
-    from splitbrain.results.sweeps import sweep_text
 
     assert sweeper.directory is not None
     if as_json:
         click.echo(encode_json(sweep_row(sweeper.record, sweeper.directory)))
     else:
-        click.echo(sweep_text(sweeper.record, sweeper.directory))
+        click.echo(sweeper.text)
     if junit is not None:
         write_junit(junit, sweeper.record, sweeper.directory)

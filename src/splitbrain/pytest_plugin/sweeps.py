@@ -18,11 +18,12 @@ from typing import Any
 import pytest
 
 from splitbrain.campaigns.sweep.calls import AttemptSchedule
-from splitbrain.campaigns.sweep.execution import DRY_RUN, Sweeper
+from splitbrain.campaigns.sweep.execution import Sweeper
 from splitbrain.campaigns.sweep.parallel.machine import Neighbors
 from splitbrain.campaigns.sweep.replay import PYTEST_ATTEMPT, split_configuration
 from splitbrain.campaigns.sweep.searching.time_limit import SweepOverdue
 from splitbrain.campaigns.sweep.settings import SweepSettings
+from splitbrain.campaigns.sweep.verdicts.reasons import DRY_RUN
 from splitbrain.commands.sweep_display import SweepDisplay
 from splitbrain.env.platforms import require_platform
 from splitbrain.errors import SplitbrainError, Unsupported, report_unexpected
@@ -42,6 +43,7 @@ from splitbrain.pytest_plugin.items import (
 )
 from splitbrain.results.sweep_summary import warnings_of
 from splitbrain.results.sweeps import SweepRecord, sweep_text
+from splitbrain.results.verdict_layout import Form
 
 
 class Overdue(SweepOverdue, pytest.fail.Exception):  # type: ignore[misc,name-defined]
@@ -104,6 +106,8 @@ class SweptTest:
             reports = [report for report in reports if report.when != "teardown"]
             reports.append(pytest.TestReport.from_item_and_call(item, teardown))
         for report in reports:
+            # Unlike a property, an attribute reaches the terminal's summary but not the JUnit file.
+            vars(report)["splitbrain_printed"] = self._text()
             item.ihook.pytest_runtest_logreport(report=report)
         item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
 
@@ -177,8 +181,7 @@ class SweptTest:
             cause = AssertionError(
                 record.sentence
             )  # the test has not noticed that a program is down
-        text = self._text() or "\n".join([record.sentence, *record.details])
-        return _Ending(action, text, shown, cause)
+        return _Ending(action, sweeper.text, shown, cause)
 
     def _early_ending(self) -> _Ending | ItemRun:
         """Report an attempt in which the body did not run, skipped itself or had no ``sweep``."""
@@ -223,6 +226,7 @@ class SweptTest:
             is_dry_run=item.config.getoption("--splitbrain-dry-run"),
             neighbors=_neighbors(item.config),
             check_language="pytest",
+            form=Form.of(verbose=item.config.getoption("verbose") > 0),
             overdue_type=Overdue,
         )
         return self._sweeper
@@ -238,7 +242,7 @@ class SweptTest:
     def _text(self) -> str:
         if self._sweeper is None or self._sweeper.directory is None:
             return ""
-        return sweep_text(self._sweeper.record, self._sweeper.directory)
+        return self._sweeper.text
 
     def _print_partial_verdict(self) -> None:
         """Print the verdict of an interrupted test, for which pytest logs no report."""
@@ -251,7 +255,7 @@ class SweptTest:
         if self._sweeper is None or self._sweeper.directory is None:
             return []
         return [
-            ("splitbrain_sweep", self._text()),
+            ("splitbrain_sweep", sweep_text(self._sweeper.record, self._sweeper.directory)),
             ("splitbrain_verdict", self._sweeper.record.verdict),
             ("splitbrain_report", str(self._sweeper.directory / "report.html")),
             *(("splitbrain_warning", text) for text in warnings_of(self._sweeper.record)),

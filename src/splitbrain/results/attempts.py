@@ -15,6 +15,7 @@ from splitbrain.checkers.runs.attempts import ACT, DURING_STARTUP, FAILED_CHECK,
 from splitbrain.checkers.verdict import INVALID, VALID, Result
 from splitbrain.history.history import History
 from splitbrain.results.text import and_list, plural, shorten, visible, with_verdict
+from splitbrain.results.verdict_layout import Entry, Form, Label, lay_out
 
 WORKLOAD: Final = "sweep attempt"
 """The workload in the spec of an attempt. No plugin can use a name with a space."""
@@ -97,8 +98,8 @@ def reply_text(protocol: str, outcome: str, status: str) -> str:
 
 def attempt_text(
     result: Result, history: History, events: Sequence[Event]
-) -> tuple[str, tuple[str, ...]]:
-    """Return the headline of an attempt's verdict, and the lines of its evidence."""
+) -> tuple[str, tuple[Entry, ...]]:
+    """Return the headline of an attempt's verdict, and its evidence."""
     calls = [event for event in events if event.get("kind") == CALL]
     headline = with_verdict(statement_of(result).headline, result.verdict)
     headline = visible(shorten(headline, _WIDTH))
@@ -106,7 +107,7 @@ def attempt_text(
         headline += f" {_circumstances(calls, is_invalid=result.verdict == INVALID)}"
     if result.verdict == VALID:
         return headline, ()
-    lines = _call_lines(_notable(calls))
+    lines = []
     for op in history:
         if op.f == ACT and op.type == "info":
             name = op.value.get("actor") or op.value["name"]
@@ -127,7 +128,19 @@ def attempt_text(
         if anomaly.kind == FAILED_CHECK:
             failure = history[anomaly.ops[0]]
             lines += (failure.error or "").splitlines()[:_LINES_MAX]
-    return headline, _evidence(lines)
+    details = [
+        Entry("" if number else Label.DETAIL, shorten(line, _WIDTH))
+        for number, line in enumerate(lines)
+    ]
+    return headline, (*_call_entries(_notable(calls)), *details)
+
+
+def attempt_details(evidence: Sequence[Entry], events: Sequence[Event]) -> tuple[str, ...]:
+    """Return the lines below the headline, for an attempt that is shown without its sweep."""
+    calls = [event for event in events if event.get("kind") == CALL]
+    faults = faults_text([call["fault"] for call in calls if call["fault"]]) or "no fault"
+    tested = f"one attempt of a sweep, with {plural(len(calls), 'call')} and {faults}"
+    return tuple(lay_out([*evidence, Entry(Label.TESTED, tested)], Form.FULL))
 
 
 def failed_start_text(node: str, exit_code: int | None, waited_s: float) -> str:
@@ -214,25 +227,23 @@ def _effective_ns(call: Event) -> int:
 
 def call_evidence(calls: Sequence[Event]) -> tuple[str, ...]:
     """Return the lines of an attempt's evidence that list its calls."""
-    return _evidence(_call_lines(_notable(calls)))
+    return tuple(lay_out(_call_entries(_notable(calls)), Form.FULL))
 
 
-def _evidence(lines: Sequence[str]) -> tuple[str, ...]:
-    return tuple(f"  {visible(shorten(line, _WIDTH))}" for line in lines)
-
-
-def _call_lines(calls: Sequence[Event]) -> list[str]:
+def _call_entries(calls: Sequence[Event]) -> list[Entry]:
     shown = [call for n, call in enumerate(calls) if n < _CALLS_MAX or call["fault"]]
     links = [f"{call['caller']} -> {call['callee']}" for call in shown]
     link_width = max(map(len, links), default=0)
     longest_signature = max((len(call["shape"]) for call in shown), default=0)
     signature_width = min(_SIGNATURE_WIDTH_MAX, longest_signature)
-    lines = []
+    entries = []
+    previous_label = None
     for link, call in zip(links, shown, strict=True):
         prefix = f"{call['actor']}: " if call["actor"] else ""
-        lines.append(
-            f"{prefix}{link:{link_width}}  {call['shape']:{signature_width}}   {call_result(call)}"
-        )
+        text = f"{prefix}{link:{link_width}}  {call['shape']:{signature_width}}   {call_result(call)}"
+        label = Label.FAULT if call["fault"] else Label.DETAIL
+        entries.append(Entry("" if label == previous_label else label, shorten(text, _WIDTH)))
+        previous_label = label
     if omitted := len(calls) - len(shown):
-        lines.append(f"and {plural(omitted, 'more call')}")
-    return lines
+        entries.append(Entry("", f"and {plural(omitted, 'more call')}"))
+    return entries

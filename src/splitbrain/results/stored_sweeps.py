@@ -15,7 +15,7 @@ from splitbrain.checkers.runs.attempts import AttemptChecker
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, Anomaly
 from splitbrain.env.nesting import decode_record
 from splitbrain.errors import MalformedFile, NewerStore, RequestError
-from splitbrain.results.attempts import WORKLOAD, attempt_text
+from splitbrain.results.attempts import WORKLOAD, attempt_details, attempt_text
 from splitbrain.results.legacy import read_result
 from splitbrain.results.runs import StoredRun, is_at_work, is_run, read_spec
 from splitbrain.results.stored_result import StoredResult, with_fields
@@ -191,7 +191,8 @@ def attempt_result(run: StoredRun) -> StoredResult:
         )
     try:
         result = AttemptChecker().check(history, {}, Budget())
-        sentence, details = attempt_text(result, history, run.events)
+        sentence, evidence = attempt_text(result, history, run.events)
+        details = attempt_details(evidence, run.events)
     except (LookupError, TypeError, AttributeError) as error:
         problem = f"history.jsonl or events.jsonl has a malformed event ({error!r})"
         raise MalformedFile(run.path, None, problem) from error

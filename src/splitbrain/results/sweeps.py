@@ -22,7 +22,7 @@ from splitbrain.checkers.verdict import Verdict
 from splitbrain.results.json_encoding import encode_json
 from splitbrain.results.provenance import Build
 from splitbrain.results.runs import write_bytes
-from splitbrain.results.text import visible
+from splitbrain.results.verdict_layout import Entry, Form, Label, lay_out
 
 SWEEP_FILE: Final = "sweep.json"
 
@@ -207,7 +207,7 @@ class SweepRecord(msgspec.Struct, frozen=True, kw_only=True):
         verdict: None while the sweep is running, or if it was killed.
         reason: for an unknown verdict, a fixed name such as ``budget``.
         sentence: the first line of the verdict.
-        details: the remaining lines.
+        details: the remaining lines, in their full form.
         services: the names of the services.
         faults: the faults that the sweep injects, which are the columns of its table.
         depth: which attempts the sweep makes.
@@ -259,10 +259,27 @@ def write_sweep(directory: Path, record: SweepRecord) -> None:
     write_bytes(directory / SWEEP_FILE, encode_json(record) + b"\n")
 
 
-def sweep_text(record: SweepRecord, directory: Path) -> str:
-    """Return the verdict as it is printed, with the command and the paths that follow it."""
-    lines = [record.sentence, *record.details]
-    if record.failure is not None:
-        lines.append(f"repeat  {visible(record.repeat_command)}")
-        lines.append(f"run     {attempt_directory(directory, record.failure)}")
-    return "\n".join([*lines, f"report  {directory / 'report.html'}"])
+def repeat_step(record: SweepRecord) -> Entry:
+    """Return the line with the command for the attempt that the verdict describes, if there is one."""
+    text = f"to repeat this attempt: {record.repeat_command}" if record.repeat_command else ""
+    return Entry(Label.NEXT, text)
+
+
+def sweep_text(
+    record: SweepRecord, directory: Path | None, brief_lines: Sequence[str] | None = None
+) -> str:
+    """Return the verdict as it is printed, with the command and the paths that follow it.
+
+    It has the full form, unless ``brief_lines`` replace the record's details.
+    """
+    entries = [repeat_step(record)]
+    if directory is not None:
+        entries.append(Entry(Label.REPORT, str(directory / "report.html")))
+        if record.failure is not None:
+            run = attempt_directory(directory, record.failure)
+            entries.append(Entry("", f"the attempt's files are in {run}", Form.FULL))
+    if brief_lines is None:
+        lines = [*record.details, *lay_out(entries, Form.FULL)]
+    else:
+        lines = [*brief_lines, *lay_out(entries, Form.BRIEF)]
+    return "\n".join([record.sentence, *lines])

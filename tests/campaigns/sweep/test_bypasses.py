@@ -262,10 +262,10 @@ def test_without_records_a_bypass_of_a_service_is_still_found_and_the_gap_is_sta
             ("", "bank", "at its own port"),
             ("shop", "cache", "at its own port"),
         }
-        (label, connections), (_, files) = stack.application.remarks()
-        assert label == "assumed"
-        assert "connection of shop" in connections
-        assert "change to its files" in files
+        connections, files = stack.application.remarks()
+        assert connections.label == "assumed"
+        assert "connection of shop" in connections.brief
+        assert "change to its files" in files.brief
 
 
 @pytest.mark.deep

@@ -43,26 +43,26 @@ def test_a_verdict_states_what_the_check_notices_and_what_it_overlooked(tmp_path
     shutil.copy(Path(__file__).with_name("checks.py"), tmp_path)
     monkeypatch.setenv("GITHUB_STEP_SUMMARY", str(tmp_path / "summary.md"))
     expected = {
-        "sound": r"VALID: .*check +noticed a skipped action, a lost write \(.*\) and a repeated",
+        "sound": r"VALID: .*check noticed a skipped action, a lost write \(.*\) and a repeated",
         "idempotent": "VALID: .*noticed a skipped.*not tested with a repeated action, which left no",
-        "blind": "VALID: [^\n]*\n  WARNING +the check noticed none.*missed a skipped action: `orders`",
+        "blind": "VALID: .*missed a skipped action: `orders`.*warning +the check noticed none",
         "blind_and_strict": "failure UNKNOWN: the test passed, but its check has not noticed any",
         "reads_its_own_write": "VALID: .*whose attempt was inconclusive",
-        "overlooks_a_duplicate": f"VALID: [^\n]*\n  lead 1 +duplicate: {DUPLICATE}.*missed a repeated",
+        "overlooks_a_duplicate": f"VALID: [^\n]*\n  lead +1. duplicate: {DUPLICATE}.*missed a repeated",
         "strict": f"failure INVALID: {DUPLICATE}, after a lost reply at client -> cache RPUSH orders",
         "dismissed": "VALID: .*nothing that changed matched dismiss 'absent'",
         "unrepeatable": f"failure UNKNOWN: .*{DUPLICATE}.*the sweep could not repeat it",
         "lost_update": r"VALID: .*`visits` in cache changed by \+1 instead of \+2,\s+when the action",
         "score": r"VALID: .*`board.score` in cache changed by \+10 .*the keys in cache that expire",
         "polls_forever": "VALID: .*noticed a skipped action.*`balance` in cache changed by -2",
-        "atomic_update": "VALID: .*raced with themselves in 1 order",
+        "atomic_update": "VALID: .*submitted twice: in sequence, and in 1 interleaving",
     }
     texts = require(tmp_path, expected, file="checks.py")
 
     def having(word):
         return {name for name, text in texts.items() if word in text}
 
-    assert having("WARNING") == {"blind", "blind_and_strict"}
+    assert having("the check noticed none") == {"blind", "blind_and_strict"}
     assert having("lead 1") == {
         "overlooks_a_duplicate",
         "strict",
@@ -78,7 +78,7 @@ def test_a_verdict_states_what_the_check_notices_and_what_it_overlooked(tmp_path
     assert re.search(r"cache:visits in a new entry +- +.1. +.2.", texts["lost_update"])
     assert "def check_state(sweep, outcome):" in texts["overlooks_a_duplicate"]
 
-    repeat = re.search("repeat: (.*)", texts["lost_update"])[1]
+    repeat = re.search("to repeat lead 1.*?: (.*)", texts["lost_update"])[1]
     summary = execute(tmp_path, *shlex.split(repeat)).stdout
     assert "splitbrain: checks.py::test_lost_update: 1 lead, such as: `visits`" in summary
 

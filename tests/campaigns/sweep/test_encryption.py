@@ -7,9 +7,11 @@ from dataclasses import replace
 import pytest
 
 from splitbrain.campaigns.sweep.calls import NO_FAULTS
+from splitbrain.campaigns.sweep.planning.findings import SweepFindings
 from splitbrain.campaigns.sweep.planning.plan import SweepPlan
-from splitbrain.campaigns.sweep.planning.verdict import SweepFindings, conclude
 from splitbrain.campaigns.sweep.settings import SweepSettings
+from splitbrain.campaigns.sweep.verdicts.conclusion import conclude
+from splitbrain.campaigns.sweep.verdicts.flags import COMMAND_FLAGS
 from splitbrain.substrates.proxy.protocols.base import ParsedCall
 from splitbrain.substrates.proxy.protocols.detection import ConnectionParser
 from tests.campaigns.sweep.test_plan import call
@@ -54,7 +56,9 @@ def test_verdict_names_the_link_its_lost_faults_and_the_remedy(start, offered, l
     plan = SweepPlan(settings, protected=["mock"], unkillable=[])
     plan.add_recordings([calls, calls])
     plan.account(NO_FAULTS, calls)
-    text = "\n".join(conclude(SweepFindings(), plan, settings)[3])
-    assert "warning   web -> db used" in text
-    assert f"so {lost} cannot be injected" in text
-    assert remedy in text
+    conclusion = conclude(SweepFindings(), plan, settings, COMMAND_FLAGS)
+    full, brief = "\n".join(conclusion.full), "\n".join(conclusion.brief)
+    assert f"so {lost} cannot be injected" in full
+    for text in (full, brief):
+        assert "warning    web -> db used" in text
+        assert remedy in text

@@ -221,7 +221,7 @@ def test_a_failure_that_only_the_tracer_causes_does_not_count(shop, habits):
     shop.prepare(habits)
     record = shop.sweep()
     assert record["verdict"] == "valid"
-    assert re.search("untraced .* tracer .*\n.*changes to files", record["text"])
+    assert re.search("warning .* tracer .*\n.*changes to files", record["text"])
 
 
 @pytest.mark.deep

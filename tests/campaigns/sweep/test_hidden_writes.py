@@ -31,7 +31,7 @@ EXPECTED = {
 def test_verdict(tmp_path, case):
     for file in ("hidden_writes.py", "timer.py"):
         shutil.copy(Path(__file__).with_name(file), tmp_path)
-    argv = [sys.executable, "-m", "pytest", f"hidden_writes.py::test_{case}", "-rA"]
+    argv = [sys.executable, "-m", "pytest", f"hidden_writes.py::test_{case}", "-rA", "-v"]
     done = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, check=False)
     print(done.stdout, done.stderr)
     if skipped := re.search("^SKIPPED (.*)", done.stdout, re.MULTILINE):

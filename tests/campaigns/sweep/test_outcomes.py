@@ -119,7 +119,7 @@ def test_an_interrupted_sweep_prints_its_verdict(project, kind):
     )
     done = execute(project, "pytest", "test_signal.py")
     assert done.returncode == pytest.ExitCode.INTERRUPTED
-    assert re.search("UNKNOWN: the sweep was interrupted.*\nreport  ", done.stdout, re.DOTALL)
+    assert re.search("UNKNOWN: the sweep was interrupted.*\n  report  ", done.stdout, re.DOTALL)
 
 
 def test_replay_repeats_a_failure_from_another_directory(project, tmp_path_factory):

@@ -17,12 +17,14 @@ from splitbrain.campaigns.sweep.calls import (
 )
 from splitbrain.campaigns.sweep.observing.idle import IdleCalls
 from splitbrain.campaigns.sweep.planning import decisions
+from splitbrain.campaigns.sweep.planning.findings import SweepFindings
 from splitbrain.campaigns.sweep.planning.gaps import unswept_gap, unswept_writes
 from splitbrain.campaigns.sweep.planning.ledger import CallEntry
 from splitbrain.campaigns.sweep.planning.plan import SweepPlan
 from splitbrain.campaigns.sweep.planning.treatments import CallOrigin
-from splitbrain.campaigns.sweep.planning.verdict import SweepFindings, conclude
 from splitbrain.campaigns.sweep.settings import SweepSettings
+from splitbrain.campaigns.sweep.verdicts.conclusion import conclude
+from splitbrain.campaigns.sweep.verdicts.flags import COMMAND_FLAGS
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.runs.attempts import AttemptChecker
 from splitbrain.errors import RequestError
@@ -105,8 +107,9 @@ def test_the_verdict_names_a_chosen_fault_that_its_depth_never_injects():
     plan.add_recordings([[call("UPDATE", errors=("deadlock",)), call("COMMIT")]] * 2)
     passed = [plan.pop() for _ in range(len(plan))]
 
-    *_, lines = conclude(SweepFindings(passed=passed), plan, settings)
-    assert "  untried   deadlock, which only the remaining attempts would inject" in lines
+    conclusion = conclude(SweepFindings(passed=passed), plan, settings, COMMAND_FLAGS)
+    line = "  untested   deadlock, which only the remaining attempts would inject"
+    assert line in conclusion.full
 
 
 def test_a_caller_is_killed_between_a_message_without_a_reply_and_its_next_call():
@@ -244,9 +247,9 @@ def test_a_new_write_of_the_recovery_that_got_no_fault_makes_the_verdict_unknown
 
     assert repair in unswept_writes(plan.ledger, IdleCalls(), plan.depth)
     findings = SweepFindings(gaps=[unswept_gap([repair])])
-    verdict, _, headline, _ = conclude(findings, plan, settings)
-    assert verdict == "unknown"
-    assert "COMMIT[repair]" in headline
+    conclusion = conclude(findings, plan, settings, COMMAND_FLAGS)
+    assert conclusion.verdict == "unknown"
+    assert "COMMIT[repair]" in conclusion.sentence
 
 
 def test_recovery_code_gets_faults_before_and_after_the_job_has_had_its_effect():

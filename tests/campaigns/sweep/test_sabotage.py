@@ -24,7 +24,7 @@ EXPECTED = {
     "correct": "VALID: ",
 }
 EFFECT = re.compile(
-    r"VALID: .*\n  lead 1 +\w+: `(entries|[\w.]*ledger[\w.]*|wallet[\w./]*|other|entries.log)` in "
+    r"VALID: .*\n  lead +1\. \w+: `(entries|[\w.]*ledger[\w.]*|wallet[\w./]*|other|entries.log)` in "
 )
 """The most harmful lead names the data that the bug damages."""
 WORKERS = 6
@@ -56,14 +56,14 @@ def verdict_of(case):
 
 def has_right_verdict(verdict, name):
     twin = name.rpartition(",")[2]
-    return verdict.startswith(EXPECTED[twin]) and "WARNING" not in verdict
+    return verdict.startswith(EXPECTED[twin]) and "the check noticed none" not in verdict
 
 
 def has_right_leads(verdict, name):
     if name.endswith(",buggy"):
         return EFFECT.match(verdict)
     # The ten writes of ``eighth`` are not atomic in either twin.
-    harms = set(re.findall(r"lead \d +(\w+):", verdict))
+    harms = set(re.findall(r"lead +\d\. (\w+):", verdict))
     allowed = {"partial"} if ",eighth," in name else set()
     return verdict.startswith("VALID: ") and harms <= allowed
 

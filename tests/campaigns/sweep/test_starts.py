@@ -17,7 +17,7 @@ requires_redis = pytest.mark.skipif(
     not find_program("redis-server"), reason="requires Redis: apt install redis-server"
 )
 USED = "assumed +the test behaves the same after a second start"
-NOT_USED = "snapshot +not used, so attempts repeated the first start: "
+NOT_USED = "the snapshot was not used, so attempts repeated the first start: "
 
 
 def sweep(directory, name, *, costly_s=1000, ready_s=60):
@@ -31,7 +31,7 @@ def sweep(directory, name, *, costly_s=1000, ready_s=60):
         "snapshot._NOTICEABLE_S = 1000\n"
         f"stack.StackApplication.ready_s = lambda *_: {ready_s}\n"
     )
-    argv = [sys.executable, "-m", "pytest", f"starts.py::test_{name}", "-rA"]
+    argv = [sys.executable, "-m", "pytest", f"starts.py::test_{name}", "-rA", "-v"]
     done = subprocess.run(argv, cwd=directory, capture_output=True, text=True, check=False)
     print(done.stdout, done.stderr)
     return done.stdout, (directory / f"{name}.log").read_text().split()

@@ -16,7 +16,7 @@ import pytest
 from splitbrain.campaigns.sweep.applications.application import ProgramFiles
 from splitbrain.campaigns.sweep.applications.directories import read_directory
 from splitbrain.campaigns.sweep.calls import NO_FAULTS, AttemptSchedule
-from splitbrain.campaigns.sweep.planning.verdict import Finished
+from splitbrain.campaigns.sweep.planning.findings import Finished
 from splitbrain.campaigns.sweep.states.changes import StateChange
 from splitbrain.campaigns.sweep.states.leads import AttemptOutcome, StateComparison
 from splitbrain.campaigns.sweep.states.probes import probes_of

@@ -43,9 +43,9 @@ def execute(directory, program, *arguments):
 
 
 def run_tests(directory, names, *options, file="scenarios.py"):
-    """Return the outcome of each test in the JUnit file, followed by its text."""
+    """Return the outcome of each test in the JUnit file, followed by its full text."""
     tests = [f"{file}::test_{name}" for name in names]
-    execute(directory, "pytest", *tests, "--junitxml=junit.xml", *options)
+    execute(directory, "pytest", *tests, "-v", "--junitxml=junit.xml", *options)
     texts = {}
     for case in ElementTree.parse(directory / "junit.xml").iter("testcase"):
         problems = [f"{it.tag} {it.text}" for it in case if it.tag != "properties"]
@@ -70,15 +70,15 @@ def test_each_kind_of_verdict_under_xdist(project):
         "wrong_without_faults": "failure INVALID: the test failed without any fault",
         "broken_action": "failure UNKNOWN: without any fault, the test raised ZeroDivisionError",
         "no_call": "failure UNKNOWN: the test's actions caused no call",
-        "no_time": "failure UNKNOWN: the time ran out during the recordings",
+        "no_time": "failure UNKNOWN: the time ran out before the first fault",
         "vanishing_call": "failure UNKNOWN: the fault lost-reply found no call",
         "flaky": "failure UNKNOWN: .* but passed when the attempt was repeated",
-        "slow_recovery": "VALID: .*skipped +the faults kill, ",
+        "slow_recovery": "VALID: .*untested +the faults kill, ",
         "false_condition": "failure INVALID: .*the check returned 0",
         "skips_after_a_fault": "failure UNKNOWN: .*the test skipped itself",
         "fails_before_acting": "failure UNKNOWN: without any fault, the test raised",
-        "only_asserts_in_action": "VALID: .*ignored +an assertion .*warning +the test has no check",
-        "one_error": "VALID: .*retried +1 attempt ended with an error",
+        "only_asserts_in_action": "VALID: .*unchecked +an assertion .*warning +the test has no check",
+        "one_error": "VALID: .*warning +1 attempt ended with an error",
         "leaked_state": "failure UNKNOWN: only the first attempt made .* INCRBY b, so state",
         "rare_write": "failure UNKNOWN: the call client->cache INCRBY b may write, but got no",
         "write_after_the_action": "failure UNKNOWN: the test's process made .* INCRBY b after",
@@ -118,8 +118,8 @@ def working_directory(pid):
 
 def test_a_verdict_names_its_depth_and_counts_what_lies_beyond(project):
     expected = {
-        "bug_at_a_read": "VALID: .* at the depth writes\n.*depth +writes; calls would add 9 ",
-        "only_reads": "VALID: the test passed with 5 faults at 1 call, at the depth calls",
+        "bug_at_a_read": "VALID: .*tested +the depth writes\n.*calls would add 9 .*-depth calls\n",
+        "only_reads": "VALID: the test passed with 5 faults at 1 call\n.*tested +the depth calls\n",
     }
     require(project, expected, "--splitbrain-depth=writes", file="parallel.py")
 
@@ -127,17 +127,19 @@ def test_a_verdict_names_its_depth_and_counts_what_lies_beyond(project):
     assert "INVALID: the test failed after a " in done.stdout
     assert re.search(
         "UNKNOWN: the sweep was interrupted\n"
-        '  depth +writes is complete and has passed; depth="writes" accepts that.*\nreport  /',
+        ".*to accept the part that has passed: --splitbrain-depth writes\n.*  report +/",
         done.stdout,
         re.DOTALL,
     )
-    assert re.search(r"the plan, by depth\n  writes +2 attempts, about \d+ s\n", done.stderr)
+    assert re.search(
+        r"the plan, by depth\n  detail +depth writes: 2 attempts, about \d+ s\n", done.stderr
+    )
 
 
 @pytest.mark.deep
 def test_races_find_lost_updates_and_pass_with_locks(project):
     expected = {
-        "lost_update": "failure INVALID: the test failed in a race\n  A: .*\n  B: ",
+        "lost_update": "failure INVALID: the test failed in a race\n  detail +A: .*\n +B: ",
         "row_lock": r"VALID: the test passed in ([4-9]|\d\d) orders",
         "no_mutex": "failure INVALID: the test failed in a race\n",
         "mutex": r"VALID: the test passed in \d orders",
@@ -148,18 +150,19 @@ def test_races_find_lost_updates_and_pass_with_locks(project):
 def test_a_double_charge_is_found_without_storing_values_and_can_be_repeated(project):
     evidence = (
         "failure INVALID: charged_once failed after a lost reply\n"
-        r"  worker -> bank +POST /orders/\? +the reply was lost\n"
-        r"  worker -> bank +POST /orders/\? +200\n.*charges = 2"
+        r"  fault +worker -> bank +POST /orders/\? +the reply was lost\n"
+        r"  detail +worker -> bank +POST /orders/\? +200\n.*charges = 2"
+        r".*untested +\d+ further attempts, because the sweep stopped at its first failure"
     )
     text = require(project, {"double_charge": evidence})["double_charge"]
     stored = [path for path in project.glob("store/sweep/*/**/*.json*") if path.is_file()]
     assert stored
     assert not [path for path in stored if "/4711" in path.read_text()]
 
-    done = execute(project, *shlex.split(re.search("^repeat  (.*)", text, re.MULTILINE)[1]))
+    done = execute(project, *shlex.split(re.search("to repeat this attempt: (.*)", text)[1]))
     assert done.returncode == 1
     assert "INVALID: charged_once failed after a lost reply" in done.stdout
-    assert "\n3 attempts (" in done.stdout
+    assert "(3 attempts, " in done.stdout
 
 
 @pytest.mark.deep
@@ -184,7 +187,7 @@ def test_faults_reach_a_startup_but_not_the_setup_that_follows_it(project):
 @pytest.mark.deep
 def test_a_startup_that_was_not_checked_is_reported(project):
     expected = {
-        "without_startup": "VALID: .*skipped +3 calls .*during startup",
+        "without_startup": "VALID: .*untested +3 calls .*during startup",
         "crash_loop": "failure INVALID: web-1 cannot start after a kill during startup",
         "failed_preparation": "failure UNKNOWN: .*RENAME count.* failed before the test's first",
     }
@@ -193,7 +196,7 @@ def test_a_startup_that_was_not_checked_is_reported(project):
 
 @pytest.mark.deep
 def test_a_correct_application_passes_with_every_fault(project):
-    require(project, {"correct_shop": "VALID: .*worker -> bank: .*kills.*partitions"})
+    require(project, {"correct_shop": "VALID: .*kills.*partitions.*worker -> bank: "})
 
 
 @pytest.mark.parametrize(
@@ -238,7 +241,7 @@ def test_the_command_estimates_its_cost_and_starts_copies(project):
     done = execute(project, "splitbrain", *arguments, "--dry-run")
     assert done.returncode == 0
     assert re.search(
-        r"writes +4 attempts.*calls +9 attempts.*\n3 attempts", done.stdout, re.DOTALL
+        r"writes: 4 attempts.*calls: 9 attempts.*\(3 attempts, ", done.stdout, re.DOTALL
     )
 
     done = execute(project, "splitbrain", *arguments, "--jobs=2", "--depth=writes", "--json")

@@ -108,7 +108,7 @@ def test_only_an_atomic_change_survives_all_kills(tool, service, change, atomic)
     web = service(tool.directory) | {"expose": [8000], "environment": {"ATOMIC": atomic}}
     application(tool.directory, {"web": web})
     result = tool.call(
-        *("sweep", "--compose", "compose.json", "--depth", "writes"),
+        *("sweep", "--compose", "compose.json", "--depth", "writes", "--verbose"),
         *("--act", "curl -fsX POST {web}", "--check", "curl -fs {web}"),
         *("--quiet-s", "0.3", "--recovery-s", "0.5", "--stall-s", "0.5"),
         timeout_s=800,
@@ -155,7 +155,7 @@ def test_a_traced_program_keeps_its_restrictions_and_can_pause_and_crash(client,
         assert status(copy, "web")["TracerPid"] != "0"
         copy.run(node.pause())
         copy.run(copy.application.stop())
-        (assumed,) = (text for label, text in copy.application.remarks() if label == "assumed")
+        (assumed,) = (it.text for it in copy.application.remarks() if it.label == "assumed")
         assert assumed.startswith("plain made no unrecorded change")
 
 

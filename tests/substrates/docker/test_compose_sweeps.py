@@ -191,7 +191,9 @@ def test_a_killed_worker_charges_twice(shop):
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(("idempotent", "code"), [("", 1), ("1", 0)])
 def test_the_whole_sweep_passes_only_with_an_idempotency_key(shop, idempotent, code):
-    result = shop.call(*SHOP, "--max-faults", "1", timeout_s=800, IDEMPOTENT=idempotent)
+    result = shop.call(
+        *SHOP, "--max-faults=1", "--verbose", timeout_s=800, IDEMPOTENT=idempotent
+    )
     assert result.returncode == code, result
     assert "worker -> bank" in result.stdout
 

@@ -9,7 +9,7 @@ with Sweeper(name, application, settings, store=store) as sweeper:
             sweeper.end(error)
         else:
             sweeper.end(None)
-print(sweeper.record.sentence)
+print(sweeper.text)
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from splitbrain.campaigns.sweep.parallel.sharing import (
     output_files,
 )
 from splitbrain.campaigns.sweep.planning.failed_starts import FailedStartLead, faults_cause
-from splitbrain.campaigns.sweep.planning.verdict import conclude, labeled
+from splitbrain.campaigns.sweep.remarks import COUNTED, OMITTED, Reason, Remark
 from splitbrain.campaigns.sweep.searching.batch import AttemptBatch
 from splitbrain.campaigns.sweep.searching.executor import Executor
 from splitbrain.campaigns.sweep.searching.records import SweepRecords
@@ -54,6 +54,10 @@ from splitbrain.campaigns.sweep.searching.time_limit import (
 from splitbrain.campaigns.sweep.searching.trials import SweepTrials, Tried
 from splitbrain.campaigns.sweep.settings import LEADS, SweepSettings
 from splitbrain.campaigns.sweep.states.starter import Language
+from splitbrain.campaigns.sweep.verdicts.conclusion import conclude
+from splitbrain.campaigns.sweep.verdicts.flags import COMMAND_FLAGS, PYTEST_FLAGS
+from splitbrain.campaigns.sweep.verdicts.forms import full_lines
+from splitbrain.campaigns.sweep.verdicts.reasons import DRY_RUN
 from splitbrain.env.removal import remove_directory
 from splitbrain.env.signals import Signals
 from splitbrain.results.baselines import missing_writes_text
@@ -63,10 +67,9 @@ from splitbrain.results.sweep_page import write_sweep_page
 from splitbrain.results.sweep_summary import append_to_step_summary
 from splitbrain.results.sweeps import SweepRecord, sweep_text
 from splitbrain.results.text import plural, visible
+from splitbrain.results.verdict_layout import Form, Label
 from splitbrain.runner.checking.evaluation import EXIT_CODES
 
-DRY_RUN: Final = "dry-run"
-"""The reason for the unknown verdict of a sweep that was to stop after its recordings."""
 _PROGRESS_S: Final = 1.0
 _TICK_NS: Final = 10_000_000
 """The timestamps of files can lag behind the clock by this much."""
@@ -108,7 +111,8 @@ class Sweeper:
         is_dry_run: whether to stop after the recordings.
         kills_client: whether the test's actions are processes, which faults may kill and pause.
         has_check: whether the test has a check at all.
-        check_language: that of the starter checks.
+        check_language: that of the starter checks. It also selects the flags that the verdict names.
+        form: the form in which the verdict is printed.
         overdue_type: the class of the exception that interrupts the test at the time limit.
 
     Attributes:
@@ -132,6 +136,7 @@ class Sweeper:
         kills_client: bool = False,
         has_check: bool = True,
         check_language: Language = "shell",
+        form: Form = Form.BRIEF,
         overdue_type: type[SweepOverdue] = SweepOverdue,
     ) -> None:
         self._application = application
@@ -140,6 +145,9 @@ class Sweeper:
         self._display = display
         self._is_dry_run = is_dry_run
         self._neighbors = neighbors
+        self._flags = PYTEST_FLAGS if check_language == "pytest" else COMMAND_FLAGS
+        self._form = form
+        self._brief_lines: Sequence[str] = ()
         trials = SweepTrials(
             application, settings, only=only, kills_client=kills_client, has_check=has_check
         )
@@ -210,6 +218,12 @@ class Sweeper:
         """The state of the sweep. It has a verdict after the ``with`` block."""
         return self._records.sweep
 
+    @property
+    def text(self) -> str:
+        """The verdict as it is printed, after the ``with`` block."""
+        is_brief = self._form is Form.BRIEF
+        return sweep_text(self.record, self.directory, self._brief_lines if is_brief else None)
+
     def __enter__(self) -> Self:
         self._signals = self._resources.enter_context(Signals())
         progress = threading.Thread(target=self._show_progress, daemon=True)
@@ -244,16 +258,13 @@ class Sweeper:
     def _abandon(self) -> None:
         """End the process from another thread, because the test's thread does not return."""
         text = "the test could not be interrupted, so splitbrain has ended its process"
-        self._trials.findings.remarks.append(("warning", text))
+        self._trials.findings.remarks.append(Remark(Label.WARNING, text))
         try:
             self._finish(
                 self._limit.overdue
             )  # fails at last, when it restores the signal handlers
         finally:
-            lines = [self.record.sentence]
-            if self.directory is not None:
-                lines = [sweep_text(self.record, self.directory)]
-            self._display.print(lines)
+            self._display.print([self.text])
             os._exit(EXIT_CODES["invalid" if self.record.verdict == "invalid" else "unknown"])
 
     def _report_overrun(self, overdue: SweepOverdue) -> None:
@@ -261,10 +272,16 @@ class Sweeper:
         findings, settings = self._trials.findings, self._trials.settings
         control = self._next.schedule.control if self._next else None
         if control and control.kind != "double" and not settings.fail_on:
-            findings.remarks.append(("skipped", f"some control attempts, because {overdue}"))
+            text = f"whether your check notices all kinds of damage, because {overdue}"
+            findings.remarks.append(Remark(Label.UNCHECKED, text))
             return
-        findings.obstacle = "budget", str(overdue)
-        findings.advice += [("stopped", f"at {position}") for position in self._positions[:3]]
+        advice = (
+            f"if nothing was blocked, raise {self._flags.minutes} from {settings.minutes:g} "
+            f"(the sweep also waited for a grace period of {grace_s(settings.minutes):g} s)"
+        )
+        findings.obstacle = Reason("budget", str(overdue), advice)
+        for position in self._positions[:3]:
+            findings.advice.append(Remark(Label.DETAIL, f"the test was stopped at {position}"))
         failure = self._trials.unconfirmed
         if failure and failure.failed_start and not findings.has_check:
             findings.failed_starts.append(
@@ -277,12 +294,7 @@ class Sweeper:
             text = (
                 f"attempt {record.number} failed, but was not confirmed in time: {record.text}"
             )
-            findings.advice.append(("warning", text))
-        text = (
-            f"minutes={settings.minutes:g}, and a grace period of {grace_s(settings.minutes):g} s; "
-            "if nothing was blocked, raise minutes"
-        )
-        findings.advice.append(("limit", text))
+            findings.advice.append(Remark(Label.WARNING, text))
 
     def _finish(self, error: BaseException | None) -> None:
         findings = self._trials.findings
@@ -299,13 +311,19 @@ class Sweeper:
             if error is not None or findings.escapes:
                 self._search.end_early()
             if isinstance(error, KeyboardInterrupt):
-                findings.obstacle = "interrupted", "the sweep was interrupted"
+                findings.obstacle = Reason(
+                    "interrupted", "the sweep was interrupted", "run the sweep again"
+                )
             elif isinstance(error, SweepOverdue):
                 self._report_overrun(error)
             elif error is not None:
                 struck = self._executor.struck
                 when = f" after the fault {struck[-1]}" if struck else ""
-                findings.obstacle = "error", f"the sweep could not continue{when}: {error}"
+                findings.obstacle = Reason(
+                    "error",
+                    f"the sweep could not continue{when}: {error}",
+                    "fix that problem, and run the sweep again",
+                )
             self._conclude()
 
     def advance(self) -> bool:
@@ -359,12 +377,15 @@ class Sweeper:
         if trials.only is None:
             trials.plan.announce()
             estimate = Estimate(trials, self._meter, self._neighbors)
-            lines = [labeled(*line) for line in estimate.lines(self._records.elapsed_s)]
+            trials.findings.estimate = list(estimate.remarks(self._records.elapsed_s))
+            lines = full_lines(trials.findings.estimate)
             self._records.save(estimate=tuple(lines))
             if not self._is_dry_run:
                 self._display.print(["the plan, by depth", *lines])
         if self._is_dry_run:
-            trials.findings.obstacle = DRY_RUN, "this dry run stopped after the recordings"
+            trials.findings.obstacle = Reason(
+                DRY_RUN, "this dry run only recorded the test's calls, and estimated the sweep"
+            )
             self._search.end_early()
             return
         if trials.only is None and trials.settings.jobs != 1:
@@ -498,7 +519,7 @@ class Sweeper:
         last = self._records.attempts[-1:]
         if last and last[0].result == "failed":
             text = f"attempt {last[0].number} failed, but was not repeated: {last[0].text}"
-            findings.remarks.append(("warning", text))
+            findings.remarks.append(Remark(Label.WARNING, text))
 
     def _conclude(self) -> None:
         trials, records = self._trials, self._records
@@ -506,9 +527,10 @@ class Sweeper:
         remarks = self._executor.remarks() if records.attempts else []
         findings.remarks += dict.fromkeys([*remarks, *self._jobs.remarks])
         if text := trials.plan.growth.describe():
-            findings.remarks.append(("plan", text))
+            findings.remarks.append(Remark(Label.TESTED, text, OMITTED))
         if trials.habits.random_names.patterns:
-            findings.remarks.append(("assumed", assumption(trials.habits.random_names)))
+            text = assumption(trials.habits.random_names)
+            findings.remarks.append(Remark(Label.ASSUMED, text, COUNTED))
         if failures := trials.tracer_failures:
             method = "ptrace" if trials.uses_ptrace else "seccomp"
             text = (
@@ -516,7 +538,7 @@ class Sweeper:
                 f"without it, such as attempt {failures[0].record.number}"
             )
             limit = f"in those repetitions, {self._application.untraced_limit}"
-            findings.tracer_lines += [("untraced", text), ("", limit)]
+            findings.tracer_remarks += [Remark(Label.WARNING, text), Remark("", limit)]
         programs = set(self._application.programs)
         services = self._application.services.items()
         owners = {name for name, nodes in services if programs.intersection(nodes)}
@@ -537,15 +559,15 @@ class Sweeper:
             findings.leads[:0] = [start.record(self._repeat) for start in starts]
             if LEADS in trials.settings.fail_on and starts[0].is_repeated:
                 findings.confirmed_lead = starts[0].schedule
-        verdict, reason, sentence, lines = conclude(findings, trials.plan, trials.settings)
-        if reason == DRY_RUN:
-            lines = [*self.record.estimate, *(labeled(*line) for line in findings.tracer_lines)]
-        made = plural(len(records.attempts), "attempt")
+        findings.attempts = len(records.attempts)
+        findings.elapsed_s = records.elapsed_s
+        conclusion = conclude(findings, trials.plan, trials.settings, self._flags)
+        self._brief_lines = conclusion.brief
         records.save(
-            verdict=verdict,
-            reason=reason,
-            sentence=sentence,
-            details=(*lines, f"{made} ({records.elapsed_s:.0f} s)"),
+            verdict=conclusion.verdict,
+            reason=conclusion.reason,
+            sentence=conclusion.sentence,
+            details=tuple(conclusion.full),
             jobs=self._jobs.most,
             controls=tuple(findings.controls),
             leads=tuple(findings.leads),

@@ -30,6 +30,8 @@ from splitbrain.campaigns.sweep.applications.application import (
 from splitbrain.campaigns.sweep.applications.destinations import RecordFile, SocketRecord
 from splitbrain.campaigns.sweep.applications.probing import with_descendants
 from splitbrain.campaigns.sweep.calls import CLIENT
+from splitbrain.campaigns.sweep.remarks import COUNTED, Remark
+from splitbrain.results.verdict_layout import Label
 from splitbrain.substrates.real.testbed import HOST
 from splitbrain.substrates.sockets import listeners, recorder
 from splitbrain.substrates.sockets.diagnostics import TcpConnection, open_connections
@@ -234,15 +236,17 @@ class ActionTraffic:
                     else:
                         self._gap = self._gap or record.reason
 
-    def remarks(self) -> list[tuple[str, str]]:
-        text = f"the processes of the actions sent nothing outside the stack ({self._gap})"
-        remarks = [("assumed", text)] if self._gap else []
+    def remarks(self) -> list[Remark]:
+        remarks = []
+        if self._gap:
+            summary = "the processes of the actions sent nothing outside the stack"
+            remarks.append(Remark(Label.ASSUMED, f"{summary} ({self._gap})", summary))
         if self._libraries:
             text = (
                 f"native code in the test's process ({', '.join(sorted(self._libraries))}) sent "
                 "nothing unobserved outside the stack; its connections are only sampled"
             )
-            remarks.append(("assumed", text))
+            remarks.append(Remark(Label.ASSUMED, text, COUNTED))
         if self._late_call:
             remarks.append(late_timeout_remark("an action", self._late_call))
         return remarks

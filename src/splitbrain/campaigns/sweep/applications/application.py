@@ -9,8 +9,10 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
+from splitbrain.campaigns.sweep.remarks import COUNTED, Remark
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Journal, NodeState, Observation
+from splitbrain.results.verdict_layout import Label
 from splitbrain.substrates.proxy.client import Proxies
 from splitbrain.systems.stack.running import Starter
 
@@ -179,8 +181,8 @@ class SweptApplication(Protocol):
     def local_programs(self) -> Sequence[LocalProgram]:
         """Return the programs that do not run in containers."""
 
-    def remarks(self) -> Sequence[tuple[str, str]]:
-        """Return the labels and texts of the lines that the verdict must have, such as the roles."""
+    def remarks(self) -> Sequence[Remark]:
+        """Return the lines that the verdict must have, such as the roles."""
 
     def value(self, placeholder: str) -> str:
         """Return what ``web``, ``web-2`` or ``db.port`` means for the test, or raise RequestError."""
@@ -217,9 +219,14 @@ def _is_active(pid: int) -> bool:
     return False
 
 
-def late_timeout_remark(owner: str, call: str) -> tuple[str, str]:
+def late_timeout_remark(owner: str, call: str) -> Remark:
     text = (
         f"no bug depends on a timeout of {call} in {owner}, which the tracer (ptrace) extended "
         "after a signal; to test that, sweep again with SPLITBRAIN_RECORD_CONNECTIONS=0"
     )
-    return "assumed", text
+    return Remark(Label.ASSUMED, text, COUNTED)
+
+
+def unrecorded_files_remark(service: str, reason: str) -> Remark:
+    summary = f"{service} made no unrecorded change to its files"
+    return Remark(Label.ASSUMED, f"{summary}, which would get no kill ({reason})", summary)

@@ -14,7 +14,11 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from splitbrain.campaigns.sweep.applications.application import Bypass, late_timeout_remark
+from splitbrain.campaigns.sweep.applications.application import (
+    Bypass,
+    late_timeout_remark,
+    unrecorded_files_remark,
+)
 from splitbrain.campaigns.sweep.applications.destinations import (
     OTHER_PORT,
     OWN_PORT,
@@ -22,6 +26,8 @@ from splitbrain.campaigns.sweep.applications.destinations import (
     NodePorts,
 )
 from splitbrain.campaigns.sweep.calls import CLIENT
+from splitbrain.campaigns.sweep.remarks import Remark
+from splitbrain.results.verdict_layout import Label
 from splitbrain.substrates.proxy import Counts
 from splitbrain.substrates.real.testbed import HOST
 from splitbrain.substrates.sockets import listeners
@@ -130,32 +136,31 @@ class BypassFinder:
         self._excused.update(bypass.callee for bypass in ambiguous)
         return bypasses - ambiguous
 
-    def remarks(self) -> list[tuple[str, str]]:
-        texts = [
-            f"no unrecorded connection of {service} bypassed the proxy ({reason})"
-            for service, reason in self.destinations.gaps.items()
-            if service in self._programs
-        ]
+    def remarks(self) -> list[Remark]:
+        remarks = []
+        gaps = self.destinations.gaps
+        for service, reason in gaps.items():
+            if service in self._programs:
+                summary = f"no unrecorded connection of {service} bypassed the proxy"
+                remarks.append(Remark(Label.ASSUMED, f"{summary} ({reason})", summary))
         with_files = {member.service for member in self._members if member.files}
-        texts += [
-            f"{service} made no unrecorded change to its files, which would get no kill ({reason})"
-            for service, reason in self.destinations.gaps.items()
+        remarks += [
+            unrecorded_files_remark(service, reason)
+            for service, reason in gaps.items()
             if service in with_files
         ]
-        texts += [
-            f"the direct connections to {service} were splitbrain's, not the test's"
-            for service in sorted(self._excused)
-        ]
+        for service in sorted(self._excused):
+            text = f"the direct connections to {service} were splitbrain's, not the test's"
+            remarks.append(Remark(Label.ASSUMED, text))
         problem = self._problem
         if not problem and self._connections is not None and self._connections.has_lost_some:
             problem = "the kernel dropped some reports of closed connections"
         if problem:
-            texts.append(
-                "neither the test nor a long-lived connection bypassed the proxy, which could not "
-                f"be checked because {problem}"
-            )
-        late = [late_timeout_remark(*each) for each in self.destinations.late.items()]
-        return [*(("assumed", text) for text in texts), *late]
+            summary = "neither the test nor a long-lived connection bypassed the proxy"
+            text = f"{summary}, which could not be checked because {problem}"
+            remarks.append(Remark(Label.ASSUMED, text, summary))
+        remarks += [late_timeout_remark(*each) for each in self.destinations.late.items()]
+        return remarks
 
     def close(self) -> None:
         self._timer.cancel()

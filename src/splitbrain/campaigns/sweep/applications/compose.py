@@ -22,12 +22,14 @@ from splitbrain.campaigns.sweep.applications.application import (
     ProgramFiles,
     are_busy,
     late_timeout_remark,
+    unrecorded_files_remark,
 )
 from splitbrain.campaigns.sweep.applications.compose_bypasses import ComposeBypasses
 from splitbrain.campaigns.sweep.applications.probing import probe, with_descendants
 from splitbrain.campaigns.sweep.applications.roles import SERVER, Roles, declared_roles
 from splitbrain.campaigns.sweep.applications.servers import ServerKind, at_port, login, suspect
 from splitbrain.campaigns.sweep.calls import CLIENT, FILES
+from splitbrain.campaigns.sweep.remarks import Remark
 from splitbrain.campaigns.sweep.settings import LONG_START, MORE_TIME, READY_S
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Journal, RunInfo
@@ -362,8 +364,8 @@ class ComposeApplication:
             await asyncio.gather(*tasks.values())
         except NodeFailed:
             await self._bypasses.reset()
-            for _, text in self._bypasses.remarks():  # the cause, perhaps
-                self._note(f"the copy blocked {text}")
+            for remark in self._bypasses.remarks():  # the cause, perhaps
+                self._note(remark.text)
             raise
         finally:
             await end_tasks(list(tasks.values()))
@@ -522,7 +524,7 @@ class ComposeApplication:
     def local_programs(self) -> Sequence[LocalProgram]:
         return ()
 
-    def remarks(self) -> Sequence[tuple[str, str]]:
+    def remarks(self) -> Sequence[Remark]:
         if not hasattr(self, "_bypasses"):
             return ()
         ports = {self._nodes[node]: port for node, port in self._main_ports.items()}
@@ -531,13 +533,7 @@ class ComposeApplication:
             for node, container in self._replica.containers.items()
             if container.gap
         }
-        assumptions = [
-            (
-                "assumed",
-                f"{name} made no unrecorded change to its files, which would get no kill ({gap})",
-            )
-            for name, gap in gaps.items()
-        ]
+        assumptions = [unrecorded_files_remark(name, gap) for name, gap in gaps.items()]
         assumptions += [
             late_timeout_remark(_public(self._nodes[node]), container.late_call)
             for node, container in self._replica.containers.items()

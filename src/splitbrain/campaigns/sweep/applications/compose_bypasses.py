@@ -14,6 +14,8 @@ from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from splitbrain.campaigns.sweep.applications.application import Bypass
+from splitbrain.campaigns.sweep.remarks import Remark
+from splitbrain.results.verdict_layout import Label
 from splitbrain.substrates.docker.compose import sockets
 from splitbrain.substrates.docker.compose.packet_log import LOST, LoggedPacket
 
@@ -100,7 +102,7 @@ class ComposeBypasses:
             self._during_check.pop(node, None)
         return is_healthy, bypasses
 
-    def remarks(self) -> Iterator[tuple[str, str]]:
+    def remarks(self) -> Iterator[Remark]:
         """Describe what the isolation has blocked, other than the bypasses of an attempt."""
         endpoints = self._replica.volumes.endpoints
         groups = {
@@ -116,7 +118,9 @@ class ComposeBypasses:
             if items:
                 rest = len(items) - _NAMED_MAX
                 more = f" and {rest} more" if rest > 0 else ""
-                yield "blocked", f"{what}: {', '.join(items[:_NAMED_MAX])}{more}"
+                summary = f"the copy blocked {what}"
+                text = f"{summary}: {', '.join(items[:_NAMED_MAX])}{more}"
+                yield Remark(Label.UNTESTED, text, summary)
 
     async def _collect(self) -> None:
         async with self._lock:

@@ -6,7 +6,9 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
 from splitbrain.campaigns.sweep.applications.servers import OTHER, ServerKind, at_port
+from splitbrain.campaigns.sweep.remarks import OMITTED, Remark
 from splitbrain.errors import RequestError, UnknownName
+from splitbrain.results.verdict_layout import Label
 from splitbrain.substrates.docker.compose.config import ComposeService
 
 PROGRAM, SERVER, SETUP = ROLES = ("program", "server", "setup")
@@ -112,7 +114,7 @@ class Roles:
             needed += self.after[name].difference(needed)
         return set(needed)
 
-    def remarks(self, ports: Mapping[str, int]) -> Iterator[tuple[str, str]]:
+    def remarks(self, ports: Mapping[str, int]) -> Iterator[Remark]:
         """Return the lines for the verdict, given the port at which each service listens."""
         servers = []
         for name, kind in self.servers.items():
@@ -122,10 +124,10 @@ class Roles:
             servers.append(f"{name} ({', '.join(details)})")
         groups = {"programs": self.programs, "servers": servers, "setup": self.jobs}
         texts = (f"{label}: {', '.join(names)}" for label, names in groups.items() if names)
-        yield "roles", "; ".join(texts)
+        yield Remark(Label.TESTED, f"with these roles: {'; '.join(texts)}", OMITTED)
         skipped = [f"{name} (setup)" for name in self.jobs]
         skipped += (
             f"{name} (declared a server)" for name in self.servers if name in self.unswept
         )
         if skipped:
-            yield "skipped", f"all calls of {', '.join(skipped)}"
+            yield Remark(Label.UNTESTED, f"all calls of {', '.join(skipped)}")

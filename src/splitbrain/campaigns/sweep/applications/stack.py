@@ -25,6 +25,7 @@ from splitbrain.campaigns.sweep.applications.bypasses import BypassFinder
 from splitbrain.campaigns.sweep.applications.destinations import NodePorts
 from splitbrain.campaigns.sweep.applications.directories import read_directory
 from splitbrain.campaigns.sweep.calls import CLIENT, FILES
+from splitbrain.campaigns.sweep.remarks import Remark
 from splitbrain.campaigns.sweep.settings import MORE_TIME, READY_S
 from splitbrain.contracts.deployment import accepts_connections
 from splitbrain.contracts.services import ready_seconds_of
@@ -32,6 +33,7 @@ from splitbrain.contracts.testbed import Journal, Node, RunInfo
 from splitbrain.env.random import Random
 from splitbrain.errors import CannotError, HostError, NodeFailed, RequestError
 from splitbrain.harness.setup import LoopPacer
+from splitbrain.results.verdict_layout import Label
 from splitbrain.runner.catalog import Catalog, make_system, with_system_options
 from splitbrain.runner.specify import make_spec
 from splitbrain.substrates.addresses import split_address
@@ -488,18 +490,13 @@ class StackApplication:
             for node in map(self._bed.node, self.programs)
         ]
 
-    def remarks(self) -> Sequence[tuple[str, str]]:
+    def remarks(self) -> Sequence[Remark]:
         remarks = self._finder.remarks() if self._finder is not None else []
         if problem := self._server_problem:
+            text = f"the servers ran without the tracer (ptrace), under which {problem}"
             remarks += [
-                (
-                    "untraced",
-                    f"the servers ran without the tracer (ptrace), under which {problem}",
-                ),
-                (
-                    "",
-                    "they may have written outside the stack, on short connections",
-                ),
+                Remark(Label.WARNING, text),
+                Remark("", "they may have written outside the stack, on short connections"),
             ]
         return remarks
 

@@ -17,9 +17,10 @@ from splitbrain.checkers.runs.attempts import AttemptChecker
 from splitbrain.checkers.verdict import VALID
 from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.history.history import History
-from splitbrain.results.attempts import CALL, WORKLOAD, attempt_text
+from splitbrain.results.attempts import CALL, WORKLOAD, attempt_details, attempt_text
 from splitbrain.results.runs import RunRecorder, write_bytes, write_result, write_spec
 from splitbrain.results.stored_result import StoredResult, with_fields
+from splitbrain.results.verdict_layout import Entry
 
 _LOG_BYTES_MAX: Final = 1 << 20
 _STOP_NS: Final = 10**10
@@ -31,8 +32,11 @@ def log_sizes(sweep: Path) -> dict[Path, int]:
 
 def store_attempt(
     attempt: SweepAttempt, directory: Path, log_offsets: Mapping[Path, int]
-) -> StoredResult:
-    """Write the directory. Unless the attempt has passed, it gets its part of the sweep's logs."""
+) -> tuple[StoredResult, tuple[Entry, ...]]:
+    """Write the directory, and return the attempt's verdict and its evidence.
+
+    Unless the attempt has passed, the directory gets its part of the sweep's logs.
+    """
     history = History(attempt.ops)
     calls = attempt.traffic.calls
     # A report compares a startup that has had a fault with that of a recording.
@@ -40,7 +44,8 @@ def store_attempt(
         calls = attempt.traffic.startup_calls + calls
     events = [_event(call, attempt.traffic.all_calls) for call in calls]
     result = AttemptChecker().check(history, {}, Budget())
-    sentence, details = attempt_text(result, history, events)
+    sentence, evidence = attempt_text(result, history, events)
+    details = attempt_details(evidence, events)
     stored = with_fields(result, sentence=sentence, details=details)
     schedule = tuple(_scheduled(attempt.schedule.steps))
     spec = msgspec.structs.replace(
@@ -58,7 +63,7 @@ def store_attempt(
     write_result(directory, stored)
     if result.verdict != VALID:
         _copy_logs(directory, log_offsets)
-    return stored
+    return stored, evidence
 
 
 def _copy_logs(directory: Path, log_offsets: Mapping[Path, int]) -> None:

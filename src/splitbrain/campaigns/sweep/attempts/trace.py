@@ -9,7 +9,7 @@ from typing import Literal
 from splitbrain.campaigns.sweep.applications.application import Bypass
 from splitbrain.campaigns.sweep.attempts.attempt import SweepAttempt
 from splitbrain.campaigns.sweep.calls import AttemptSchedule, Observed, RaceChoice
-from splitbrain.campaigns.sweep.planning.verdict import Finished
+from splitbrain.campaigns.sweep.planning.findings import Finished
 from splitbrain.campaigns.sweep.states.leads import AttemptOutcome
 from splitbrain.checkers.runs.attempts import ACT, CHECK, EXITED
 from splitbrain.nemesis.triggers.call_points import Name

@@ -12,9 +12,11 @@ from typing import Final
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
 from splitbrain.campaigns.sweep.calls import Observed
 from splitbrain.campaigns.sweep.observing.traffic import AttemptTraffic
+from splitbrain.campaigns.sweep.remarks import Reason, Remark
 from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
 from splitbrain.nemesis.triggers.call_points import BEFORE, Name
 from splitbrain.results.text import and_list
+from splitbrain.results.verdict_layout import Label
 
 _UNDELIVERED: Final = (
     "dropped-request",
@@ -57,17 +59,18 @@ class Passivity:
             self.nodes.discard(call.target)
 
 
-def violation_gap(names: Collection[Name]) -> tuple[str, str]:
-    """Return the reason and the text of the unknown verdict."""
+def violation_gap(names: Collection[Name]) -> Reason:
     name = min(names)
-    return "unchecked", (
+    return Reason(
+        "unchecked",
         f"{name.caller} is declared passive, but made the call {name} while it was not handling a "
-        "request; remove the declaration"
+        "request",
+        f"remove the declaration that {name.caller} is passive",
     )
 
 
-def assumption(services: Collection[str]) -> str:
-    return (
-        f"{and_list(sorted(services))} (passive) can work only while handling a request, so the "
-        "sweep did not wait for later calls"
+def assumption(services: Collection[str]) -> Remark:
+    summary = f"{and_list(sorted(services))} (passive) can work only while handling a request"
+    return Remark(
+        Label.ASSUMED, f"{summary}, so the sweep did not wait for later calls", summary
     )

@@ -18,7 +18,9 @@ from functools import reduce
 from typing import Final, Literal
 
 from splitbrain.campaigns.sweep.calls import Observed
+from splitbrain.campaigns.sweep.remarks import OMITTED, Remark
 from splitbrain.nemesis.triggers.call_points import Name
+from splitbrain.results.verdict_layout import Label
 
 FAILED: Final = "the test did not pass after a second start"
 _MANY_WRITES: Final = 10
@@ -103,9 +105,10 @@ class Start:
         return self.has_files | {call.name.caller for call in self.writes}
 
 
-def objection_remark(objection: str) -> tuple[str, str]:
-    """Return the label and the text of the verdict's line about a snapshot that was given up."""
-    return "snapshot", f"not used, so attempts repeated the first start: {objection}"
+def objection_remark(objection: str) -> Remark:
+    """Return the verdict's line about a snapshot that was given up."""
+    text = f"the snapshot was not used, so attempts repeated the first start: {objection}"
+    return Remark(Label.TESTED, text, OMITTED)
 
 
 def is_write(call: Observed) -> bool:

@@ -24,6 +24,7 @@ from splitbrain.campaigns.sweep.applications.application import SweptApplication
 from splitbrain.campaigns.sweep.attempts.handle import Sweep
 from splitbrain.campaigns.sweep.attempts.trace import AttemptTrace
 from splitbrain.campaigns.sweep.parallel.sharing import Footprint, Surroundings, footprint_of
+from splitbrain.campaigns.sweep.remarks import Remark
 from splitbrain.campaigns.sweep.searching.executor import Assignment, Executor
 from splitbrain.campaigns.sweep.searching.time_limit import kill_all
 from splitbrain.campaigns.sweep.settings import SweepSettings
@@ -65,7 +66,7 @@ class CopyReply(NamedTuple):
 
     trace: AttemptTrace
     stored: Path
-    remarks: Sequence[tuple[str, str]]
+    remarks: Sequence[Remark]
     footprint: Footprint
 
 

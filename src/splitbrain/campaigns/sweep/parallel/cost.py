@@ -11,12 +11,14 @@ from typing import Final, NamedTuple
 from splitbrain.campaigns.sweep.attempts.attempt import SweepAttempt
 from splitbrain.campaigns.sweep.calls import CLIENT, UNPARSED, AttemptSchedule, FaultStep
 from splitbrain.campaigns.sweep.parallel.machine import BUSY_MAX, Neighbors, automatic_jobs
-from splitbrain.campaigns.sweep.planning.encryption import encryption_lines
+from splitbrain.campaigns.sweep.planning.encryption import encryption_remarks
+from splitbrain.campaigns.sweep.remarks import Remark
 from splitbrain.campaigns.sweep.searching.trials import SweepTrials
 from splitbrain.campaigns.sweep.settings import AUTO, SweepSettings
 from splitbrain.checkers.runs.attempts import CHECK
 from splitbrain.results.sweeps import DEPTHS
 from splitbrain.results.text import and_list, count, plural
+from splitbrain.results.verdict_layout import Label
 from splitbrain.runner.pool import cpu_usage, free_memory
 
 _STALLS: Final = (
@@ -137,8 +139,7 @@ class Estimate:
         jobs = trials.settings.jobs
         self._jobs = jobs if isinstance(jobs, int) else self._automatic
 
-    def lines(self, elapsed_s: float) -> Iterator[tuple[str, str]]:
-        """Yield the label and the text of each line."""
+    def remarks(self, elapsed_s: float) -> Iterator[Remark]:
         plan, phases = self._plan, self._meter.phases
         for depth, name in enumerate(DEPTHS):
             attempts = plural(plan.count(depth), "attempt")
@@ -151,23 +152,34 @@ class Estimate:
                 text += f", and more for {and_list(unknown)}"
             if depth == plan.depth:
                 text += " (selected)"
-            yield name, text
+            yield Remark("" if depth else Label.DETAIL, f"depth {name}: {text}")
         parts = [f"{name} {seconds:.1f} s" for name, seconds in phases._asdict().items()]
-        yield "attempt", f"{sum(phases):.1f} s without a fault: {and_list(parts)}"
+        yield Remark(
+            Label.DETAIL,
+            f"an attempt takes {sum(phases):.1f} s without a fault: {and_list(parts)}",
+        )
         time_s = self._time_s(self._within(plan.depth))
         minutes = self._trials.settings.minutes
         if elapsed_s + time_s > 60 * minutes:
-            yield "warning", f"that exceeds the limit of {duration(60 * minutes)} (minutes)"
-        yield from encryption_lines(plan.ledger, self._trials.settings.faults)
+            yield Remark(
+                Label.WARNING,
+                f"the estimate exceeds the limit of {duration(60 * minutes)} (minutes)",
+            )
+        yield from encryption_remarks(plan.ledger, self._trials.settings.faults)
         # Excluding such a link is never suggested, because a write can resemble an idle call.
         for link, idle in self._at_idle_calls(self._within(plan.depth)).items():
             if len(idle) > _SAVING_MIN * plan.count(plan.depth):
-                yield "idle", f"{plural(len(idle), 'attempt')} at calls that seem idle ({link})"
+                yield Remark(
+                    Label.DETAIL,
+                    f"{plural(len(idle), 'attempt')} at calls that seem idle ({link})",
+                )
         savings = sorted(self._savings(time_s), reverse=True)
         for position, saving in enumerate(savings):
             keeps_coverage = saving.setting.startswith("jobs")
             if (position == 0 or keeps_coverage) and saving.seconds > _SAVING_MIN * time_s:
-                yield "faster", f"{saving.setting} would save about {duration(saving.seconds)}"
+                yield Remark(
+                    Label.NEXT, f"{saving.setting} would save about {duration(saving.seconds)}"
+                )
 
     def _within(self, depth: int) -> list[AttemptSchedule]:
         return self._plan.remaining[: self._plan.count(depth)]

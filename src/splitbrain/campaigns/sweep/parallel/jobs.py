@@ -31,6 +31,7 @@ from splitbrain.campaigns.sweep.parallel.copies import (
 from splitbrain.campaigns.sweep.parallel.cost import Meter
 from splitbrain.campaigns.sweep.parallel.machine import FreeCores, Neighbors, automatic_jobs
 from splitbrain.campaigns.sweep.parallel.sharing import Surroundings
+from splitbrain.campaigns.sweep.remarks import Remark
 from splitbrain.campaigns.sweep.searching.batch import AttemptBatch
 from splitbrain.campaigns.sweep.searching.executor import Assignment
 from splitbrain.campaigns.sweep.searching.records import SweepRecords
@@ -38,6 +39,7 @@ from splitbrain.campaigns.sweep.searching.trials import SweepTrials
 from splitbrain.campaigns.sweep.settings import AUTO, PATIENCE
 from splitbrain.env.removal import remove_directory
 from splitbrain.results.text import and_list, plural
+from splitbrain.results.verdict_layout import Label
 from splitbrain.substrates.heal import heal
 
 _TICK_S: Final = 0.05
@@ -98,7 +100,7 @@ class Jobs:
         self._error: BaseException | None = None
         self.lock = threading.Condition()
         self.most = 1
-        self.remarks: list[tuple[str, str]] = []
+        self.remarks: list[Remark] = []
 
     def open(self, suspected: frozenset[str], surroundings: Surroundings) -> None:
         """Prepare for the first batch. If the recordings suggest sharing, try one copy alone."""
@@ -349,7 +351,7 @@ class Jobs:
         if is_probe and job.request is None:
             self._give_up(f"a copy did not work, perhaps because of shared state: {problem}")
         elif self._broken == 1:
-            self.remarks.append(("warning", f"a copy was stopped: {problem}"))
+            self.remarks.append(Remark(Label.WARNING, f"a copy was stopped: {problem}"))
         self._finish(job, None)
 
     def _give_up(self, reason: str) -> None:
@@ -360,7 +362,9 @@ class Jobs:
         which = (
             f"after {plural(made, 'parallel attempt')}, the rest" if made else "all attempts"
         )
-        self.remarks.append(("warning", f"{which} ran one at a time, because {reason}"))
+        self.remarks.append(
+            Remark(Label.WARNING, f"{which} ran one at a time, because {reason}")
+        )
         self.lock.notify_all()
 
 

@@ -11,8 +11,10 @@ from typing import Final, NamedTuple
 
 from splitbrain.campaigns.sweep.planning.ledger import CallLedger
 from splitbrain.campaigns.sweep.planning.treatments import Treatment
+from splitbrain.campaigns.sweep.remarks import OMITTED, Remark
 from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
 from splitbrain.results.text import and_list
+from splitbrain.results.verdict_layout import Label
 from splitbrain.substrates.proxy.protocols.base import (
     DEADLOCK,
     READ_ONLY,
@@ -56,20 +58,21 @@ _KINDS: Final = {
 _NEVER_SWEPT: Final = (Treatment.EXCLUDED, Treatment.PROTECTED, Treatment.OBSERVER)
 
 
-def encryption_lines(ledger: CallLedger, faults: Sequence[str]) -> Iterator[tuple[str, str]]:
-    """Yield the labels and texts for the plan and the verdict, given the chosen faults."""
+def encryption_remarks(ledger: CallLedger, faults: Sequence[str]) -> Iterator[Remark]:
+    """Yield the lines for the plan and the verdict, given the chosen faults."""
     errors = {fault: ERROR_FAULTS[fault].name for fault in faults if fault in ERROR_FAULTS}
     for protocol, links in _links_by_protocol(ledger).items():
         kind = _KINDS[protocol]
         text = f"{and_list(links)} used {kind.name}"
+        summary = f"{text}, so the sweep may miss its writes, and cannot inject errors there"
         if lost := [fault for fault, error in errors.items() if error in kind.errors]:
             text += f", so {and_list(lost)} cannot be injected there"
-        yield "warning", text
-        yield (
-            "",
-            "each exchange of bytes counts as a possible write, and a write can pass for a poll",
+        yield Remark(Label.WARNING, text, summary)
+        text = (
+            "each exchange of bytes counts as a possible write, and a write can pass for a poll"
         )
-        yield "", f"to turn TLS off for the test, {kind.remedy}"
+        yield Remark("", text, OMITTED)
+        yield Remark("", f"to turn TLS off for the test, {kind.remedy}")
 
 
 def _links_by_protocol(ledger: CallLedger) -> dict[str, list[str]]:

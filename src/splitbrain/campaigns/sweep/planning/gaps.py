@@ -26,14 +26,13 @@ from splitbrain.campaigns.sweep.planning.ledger import (
     CallLedger,
 )
 from splitbrain.campaigns.sweep.planning.treatments import Treatment
+from splitbrain.campaigns.sweep.remarks import Reason, Remark
 from splitbrain.nemesis.triggers.call_points import Name
 from splitbrain.results.text import and_list
+from splitbrain.results.verdict_layout import Label
 
 BYPASSED, LEAKED_STATE, UNSWEPT = "bypassed", "leaked-state", "unswept"
 _NAMES_MAX: Final = 3
-
-Gap = tuple[str, str]
-"""The reason for an unknown verdict, and its text."""
 
 
 class BypassTally:
@@ -70,33 +69,26 @@ class BypassTally:
     def escapes(self) -> list[Bypass]:
         return [bypass for bypass in self._all() if self._treatment(bypass) is Treatment.ESCAPE]
 
-    def gaps(self) -> list[Gap]:
+    def gaps(self) -> list[Reason]:
         """Those of the escapes come first."""
         escapes = self.escapes
         others = [bypass for bypass in self.unexplained() if bypass not in escapes]
         return [*map(_escape_gap, escapes), *map(_bypass_gap, others)]
 
-    def advice(self) -> Iterator[tuple[str, str]]:
-        """Yield the label and text of the lines that explain how to continue after an escape."""
+    def advice(self) -> Iterator[Remark]:
+        """Yield the lines that explain how to continue after an escape."""
         escapes = self.escapes
-        yield "stopped", "the sweep, because each further attempt could write there again"
+        text = "the sweep stopped, because each further attempt could write there again"
+        yield Remark(Label.DETAIL, text)
         if any(map(self._is_idle, escapes)):
-            yield (
-                "idle",
-                "the link also has traffic without the test, but that can hide a write",
-            )
-        yield (
-            "remedy",
-            "make that server or a mock of it a service, and use the address that the sweep provides",
-        )
+            text = "the link also has traffic without the test, but that can hide a write"
+            yield Remark(Label.DETAIL, text)
         links = list(dict.fromkeys(map(_pattern, escapes)))
         flags = " ".join(f"--exclude '{link}'" for link in links)
-        yield (
-            "",
-            f"or, if every attempt may send there, add {flags} (in pytest, exclude={links})",
-        )
+        text = f"or, if every attempt may send there, add {flags} (in pytest, exclude={links})"
+        yield Remark(Label.NEXT, text)
 
-    def omissions(self) -> Iterator[str]:
+    def omissions(self) -> Iterator[Remark]:
         """Describe those that do not prevent a valid verdict."""
         by_reason: dict[Treatment, list[str]] = {}
         for bypass in self._all():
@@ -104,7 +96,8 @@ class BypassTally:
             if not reason.is_gap:
                 by_reason.setdefault(reason, []).append(f"{_caller(bypass)} -> {bypass.callee}")
         for reason, links in by_reason.items():
-            yield f"traffic outside the proxy ({_some(links)}) {reason.text}"
+            summary = f"traffic outside the proxy ({_some(links)})"
+            yield Remark(Label.UNTESTED, f"{summary} {reason.text}", summary)
 
     def _all(self) -> list[Bypass]:
         return sorted(set[Bypass]().union(*self._by_phase.values()))
@@ -123,10 +116,12 @@ class BypassTally:
         )
 
 
-def _escape_gap(bypass: Bypass) -> Gap:
+def _escape_gap(bypass: Bypass) -> Reason:
     sender = "the test's action" if bypass.caller == CLIENT else bypass.caller
-    return BYPASSED, (
-        f"during the test, {sender} reached {bypass.callee} outside the stack, {bypass.route}"
+    return Reason(
+        BYPASSED,
+        f"during the test, {sender} reached {bypass.callee} outside the stack, {bypass.route}",
+        "make that server or a mock of it a service, and use the address that the sweep provides",
     )
 
 
@@ -135,42 +130,51 @@ def _pattern(bypass: Bypass) -> str:
     return f"{bypass.caller}->" + re.sub(r"[\s>']", "*", bypass.callee)
 
 
-def _bypass_gap(bypass: Bypass) -> Gap:
+def _bypass_gap(bypass: Bypass) -> Reason:
     link = f"{bypass.caller or '*'}->{bypass.callee}"
-    return BYPASSED, (
+    return Reason(
+        BYPASSED,
         f"{_caller(bypass)} reached {bypass.callee} {bypass.route} and so bypassed the proxy; "
-        "those calls got no faults, so use an address that the sweep provides. Do not "
-        f"exclude '{link}' unless it carries none of the test's writes"
+        "those calls got no faults",
+        f"use an address that the sweep provides; exclude '{link}' only if it carries none of "
+        "the test's writes",
     )
 
 
-def leak_gap(calls: Sequence[Observed]) -> Gap:
-    return LEAKED_STATE, (
-        f"only the first attempt made {_calls(calls)}, so state has leaked between attempts; keep "
-        "a stack's files in {data}, and the test's own objects in the test or its fixtures. "
-        "If the caller is only slow to start, make the check wait for its work"
+def leak_gap(calls: Sequence[Observed]) -> Reason:
+    return Reason(
+        LEAKED_STATE,
+        f"only the first attempt made {_calls(calls)}, so state has leaked between attempts",
+        "keep a stack's files in {data}, and the test's own objects in the test or its fixtures. "
+        "If the caller is only slow to start, make the check wait for its work",
     )
 
 
-def unswept_gap(calls: Sequence[Observed]) -> Gap:
-    return UNSWEPT, (
+def unswept_gap(calls: Sequence[Observed]) -> Reason:
+    return Reason(
+        UNSWEPT,
         f"{_calls(calls)} may write, but got no fault because only some attempts made "
-        f"{'them' if len(_names(calls)) > 1 else 'it'}; make the test deterministic"
+        f"{'them' if len(_names(calls)) > 1 else 'it'}",
+        "make the test deterministic, so that every attempt makes the same calls",
     )
 
 
-def background_gap(calls: Sequence[Observed]) -> Gap:
-    return UNSWEPT, (
+def background_gap(calls: Sequence[Observed]) -> Reason:
+    return Reason(
+        UNSWEPT,
         f"the test's process made {_calls(calls)} after its action had returned, when its calls get "
-        "no faults; wait for that work inside the action"
+        "no faults",
+        "wait for that work inside the action",
     )
 
 
-def endless_text(names: Sequence[Name], waited_s: float) -> str:
-    return (
-        f"{_some([str(name) for name in names])} is a heartbeat, because it began with the test "
-        f"and still recurred after {waited_s:g} s; if it is part of a long job, raise recovery_s"
+def endless_remark(names: Sequence[Name], waited_s: float) -> Remark:
+    summary = f"{_some([str(name) for name in names])} is a heartbeat"
+    text = (
+        f"{summary}, because it began with the test and still recurred after {waited_s:g} s; "
+        "if it is part of a long job, raise recovery_s"
     )
+    return Remark(Label.ASSUMED, text, summary)
 
 
 def unswept_writes(ledger: CallLedger, idle: IdleCalls, depth: int) -> list[Observed]:

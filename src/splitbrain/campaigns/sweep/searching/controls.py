@@ -19,12 +19,14 @@ from splitbrain.campaigns.sweep.calls import (
     Observed,
     RaceChoice,
 )
+from splitbrain.campaigns.sweep.remarks import Remark
 from splitbrain.campaigns.sweep.searching.trials import Attempts, SweepOutOfTime, SweepTrials
 from splitbrain.campaigns.sweep.states.leads import StateComparison
 from splitbrain.campaigns.sweep.states.tables import Command
 from splitbrain.campaigns.sweep.states.variation import Dismissals
 from splitbrain.results.sweeps import ControlRecord, ControlResult
 from splitbrain.results.text import plural
+from splitbrain.results.verdict_layout import Label
 
 _TRIES: Final = 2
 """How many ways to cause one kind of damage are tried, until one leaves a trace."""
@@ -121,7 +123,9 @@ class ControlAttempts:
             orders = _orders(serial.choices) if serial else []
             if len(orders) > _ORDERS_MAX:
                 omitted = plural(len(orders) - _ORDERS_MAX, "further order")
-                self._findings.remarks.append(("skipped", f"{omitted} of a double submission"))
+                self._findings.remarks.append(
+                    Remark(Label.UNTESTED, f"{omitted} of a double submission")
+                )
             made = self._findings.double_orders or 0
             unfinished = []
             for order in orders[:_ORDERS_MAX]:
@@ -136,7 +140,7 @@ class ControlAttempts:
                     f"{plural(len(unfinished), 'order')} of a double submission, in which the test "
                     f"did not reach its end; see {unfinished[0].directory}"
                 )
-                self._findings.remarks.append(("skipped", text))
+                self._findings.remarks.append(Remark(Label.UNTESTED, text))
 
     def perform_in_a_row(self, control: Control) -> Attempts[AttemptTrace | None]:
         trace = None

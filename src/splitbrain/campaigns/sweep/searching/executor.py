@@ -21,7 +21,8 @@ from splitbrain.campaigns.sweep.attempts.storage import log_sizes, store_attempt
 from splitbrain.campaigns.sweep.attempts.trace import AttemptTrace
 from splitbrain.campaigns.sweep.calls import NO_FAULTS, AttemptSchedule, FaultStep, Observed
 from splitbrain.campaigns.sweep.observing.traffic import Habits
-from splitbrain.campaigns.sweep.planning.verdict import Finished
+from splitbrain.campaigns.sweep.planning.findings import Finished
+from splitbrain.campaigns.sweep.remarks import Remark
 from splitbrain.campaigns.sweep.searching.time_limit import AttemptWork
 from splitbrain.campaigns.sweep.searching.trials import Tried
 from splitbrain.campaigns.sweep.settings import PATIENCE, SweepSettings
@@ -95,7 +96,7 @@ class Executor:
         self.label = ""
         self._action_traffic = ActionTraffic(application)
 
-    def remarks(self) -> list[tuple[str, str]]:
+    def remarks(self) -> list[Remark]:
         return [*self._application.remarks(), *self._action_traffic.remarks()]
 
     @property
@@ -216,7 +217,7 @@ class Executor:
         attempt, request, _, log_offsets = self._current
         if directory.exists():
             remove_directory(directory)
-        result = store_attempt(attempt, directory, log_offsets)
+        result, evidence = store_attempt(attempt, directory, log_offsets)
         outcome: AttemptResult
         if result.verdict == VALID:
             outcome = "passed"
@@ -235,7 +236,7 @@ class Executor:
         )
         checks = (op for op in attempt.ops if op.f == CHECK and op.type == "fail")
         waited_s = next((op.value.get("waited_s", 0) for op in checks), 0)
-        finished = Finished(record, request.schedule, result.sentence, result.details, waited_s)
+        finished = Finished(record, request.schedule, result.sentence, evidence, waited_s)
         finished.failed_start = attempt.failed_start
         return Tried(attempt, AttemptTrace.of(attempt, finished))
 

@@ -31,8 +31,10 @@ from splitbrain.campaigns.sweep.observing.traffic import Habits
 from splitbrain.campaigns.sweep.planning import decisions, gaps, timers
 from splitbrain.campaigns.sweep.planning.leaks import FirstCalls
 from splitbrain.campaigns.sweep.planning.storing import storing_programs
+from splitbrain.campaigns.sweep.remarks import COUNTED, Reason, Remark
 from splitbrain.campaigns.sweep.searching.trials import Attempts, SweepTrials, Tried
 from splitbrain.checkers.runs.attempts import ACT
+from splitbrain.results.verdict_layout import Label
 
 _IDLE_S: Final = 2.2
 """How long the first attempt watches the application before the test."""
@@ -96,9 +98,11 @@ class HabitRecorder:
         if objection := self._habits.snapshot.objection:
             self._findings.remarks.append(objection_remark(objection))
         if passive := self._application.passive:
-            self._findings.remarks.append(("assumed", passivity.assumption(passive)))
+            self._findings.remarks.append(passivity.assumption(passive))
         if self._habits.lookup is not None:
-            self._findings.remarks += [("assumed", text) for text in self._habits.lookup.doubts]
+            self._findings.remarks += [
+                Remark(Label.ASSUMED, text) for text in self._habits.lookup.doubts
+            ]
         return is_planned
 
     def _record_under_any_tracer(self) -> Attempts[bool]:
@@ -234,7 +238,7 @@ class HabitRecorder:
             text = (
                 "the writes just after the startup, because waiting for them made the test fail"
             )
-            self._findings.remarks.append(("skipped", text))
+            self._findings.remarks.append(Remark(Label.UNTESTED, text))
             return []
         writes = timers.late_writes(tried.attempt.traffic.startup_calls, usual, idle)
         return [replace(call, is_idle=False, is_poll=False) for call in writes]
@@ -243,7 +247,9 @@ class HabitRecorder:
         if first.is_from_snapshot:
             raise _BadSnapshotError(FAILED)
         text = "the application was still writing after the test had ended"
-        self._findings.obstacle = "unchecked", f"{text}; check its result with sweep.eventually"
+        self._findings.obstacle = Reason(
+            "unchecked", text, "check the result with sweep.eventually"
+        )
 
     def _record_first(self) -> Attempts[SweepAttempt | None]:
         """Make the first attempt, and return it if the test can be swept."""
@@ -280,7 +286,10 @@ class HabitRecorder:
 
         They provide the calls of the startup, and show whether a difference is a coincidence.
         """
-        text = "the test behaves the same after a second start (attempts begin from a snapshot)"
+        summary = (
+            "the test behaves the same after a second start (attempts begin from a snapshot)"
+        )
+        text = summary
         first_starts = list[SweepAttempt]()
         if first.is_from_snapshot:
             text += "; it has never run after a first start"
@@ -300,7 +309,7 @@ class HabitRecorder:
             if objection := difference(earlier, later):
                 raise _BadSnapshotError(objection)
         text += "; snapshot=False injects all faults after a first start"
-        self._findings.remarks.append(("assumed", text))
+        self._findings.remarks.append(Remark(Label.ASSUMED, text, summary))
         return first_starts
 
     def look_for_timers(self) -> Attempts[None]:
@@ -318,17 +327,16 @@ class HabitRecorder:
     def _has_calls(self, first: SweepAttempt) -> bool:
         """Return whether a test that passes without faults can be swept, or else record why not."""
         if not first.traffic.is_armed:
-            text = "the test has no action; perform one with sweep.act or sweep.race"
+            text = "the test has no action"
+            advice = "perform an action with sweep.act or sweep.race"
         elif all(call.is_idle for call in first.traffic.calls):
-            text = (
-                "the test's actions caused no call through the proxy; connect to the services at "
-                "the URLs that the sweep provides"
-            )
+            text = "the test's actions caused no call through the proxy"
+            advice = "connect to the services at the URLs that the sweep provides"
             if self._settings.exclude:
-                text += ", or exclude fewer calls"
+                advice += ", or exclude fewer calls"
         else:
             return True
-        self._findings.obstacle = "vacuous", text
+        self._findings.obstacle = Reason("vacuous", text, advice)
         self._findings.gaps += self._trials.bypasses.gaps()
         return False
 
@@ -382,7 +390,7 @@ class HabitRecorder:
             text = (
                 "checks cause the calls that accompany them; the test fails if they are delayed"
             )
-            self._findings.remarks.append(("assumed", text))
+            self._findings.remarks.append(Remark(Label.ASSUMED, text, COUNTED))
         control = yield from self._record(self._control())
         return control is not None
 

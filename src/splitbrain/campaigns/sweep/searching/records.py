@@ -9,8 +9,8 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from splitbrain.campaigns.sweep.calls import AttemptSchedule
+from splitbrain.campaigns.sweep.planning.findings import Finished
 from splitbrain.campaigns.sweep.planning.plan import SweepPlan
-from splitbrain.campaigns.sweep.planning.verdict import Finished
 from splitbrain.results.sweeps import (
     DEPTHS,
     AttemptRecord,

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from splitbrain.campaigns.sweep.calls import AttemptSchedule
 from splitbrain.campaigns.sweep.planning.failed_starts import faults_cause
+from splitbrain.campaigns.sweep.remarks import COUNTED, OMITTED, Remark
 from splitbrain.campaigns.sweep.searching.confirming import ExaminedLead, LeadExaminer
 from splitbrain.campaigns.sweep.searching.trials import SweepTrials
 from splitbrain.campaigns.sweep.states.differences import short_name
@@ -22,6 +23,7 @@ from splitbrain.campaigns.sweep.states.variation import Variation
 from splitbrain.results.runs import write_bytes
 from splitbrain.results.sweeps import Lead
 from splitbrain.results.text import and_list, plural
+from splitbrain.results.verdict_layout import Label
 
 _NAMED_MAX: Final = 3
 _DIFFERENCES_MAX: Final = 20
@@ -68,16 +70,14 @@ def report_states(
     if dropped := [lead.first for lead in examined if lead.schedule not in kept_schedules]:
         names = _names(list(dict.fromkeys(each.differences[0].subject for each in dropped)))
         run = dropped[0].outcome.finished.directory
-        findings.states.append(
-            ("ignored", f"differences in {names} that did not recur, as in {run}")
-        )
+        text = f"differences in {names} that did not recur"
+        findings.states.append(Remark(Label.UNCHECKED, f"{text}, as in {run}", text))
     values = (
         text for lead in leads for row in lead.rows for text in (row.actual, row.expected)
     )
     if is_hidden(values):
-        findings.states.append(
-            ("hidden", "values that may be private; show_values (--show-values) reveals them")
-        )
+        text = "to see the values that may be private, set show_values (--show-values)"
+        findings.states.append(Remark(Label.NEXT, text))
 
 
 def _intermittence(trials: SweepTrials, comparison: StateComparison, lead: ExaminedLead) -> str:
@@ -146,67 +146,79 @@ def _names(names: Sequence[str], quote: str = "") -> str:
     return and_list(shown)
 
 
-def _remarks(trials: SweepTrials, comparison: StateComparison) -> Iterator[tuple[str, str]]:
+def _remarks(trials: SweepTrials, comparison: StateComparison) -> Iterator[Remark]:
     """State what has been compared, and what has not."""
     variation = comparison.variation
     tables = sorted(name for name in variation.once.rows if variation.includes(name))
     changed = comparison.effects()
     if changed:
         names = list(dict.fromkeys(map(str, changed)))
-        yield "compared", f"the state after each attempt; the test changes {_names(names)}"
+        yield Remark(
+            Label.CHECKED,
+            f"the state was compared after each attempt; the test changes {_names(names)}",
+            "the stored data was compared after each fault",
+        )
     else:
         trials.findings.has_visible_effect = False
-        yield (
-            "compared",
-            "the state after each attempt, but the test changes nothing comparable",
+        yield Remark(
+            Label.UNCHECKED,
+            "the stored data, because the test changes nothing that can be compared",
         )
     if counted := sorted({name.service for name in changed if name.unit == "call"}):
-        yield (
-            "assumed",
-            (
-                f"each write that {and_list(counted)} executed had an effect, unless it repeated "
-                "a PUT, a DELETE or an idempotency key (a mock's files would be compared instead)"
-            ),
+        text = (
+            f"each write that {and_list(counted)} executed had an effect, unless it repeated a PUT, "
+            "a DELETE or an idempotency key (a mock's files would be compared instead)"
         )
+        yield Remark(Label.ASSUMED, text, COUNTED)
     changes = [outcome.change for outcome in trials.outcomes]
-    omissions = sorted({text for change in changes for text in change.limits})
+    limits = sorted({text for change in changes for text in change.limits})
+    omissions = [Remark(Label.UNCHECKED, text) for text in limits]
     unread = {
         service: reason for change in changes for service, reason in change.unread.items()
     }
     for service, reason in unread.items():
         attempts = sum(service in change.unread for change in changes)
         when = "" if service in variation.unread else f" in {plural(attempts, 'attempt')}"
-        yield "unread", f"the data of {service}{when} ({reason})"
+        summary = f"the data of {service}{when}"
+        yield Remark(
+            Label.UNCHECKED, f"{summary} ({reason})", f"{summary}, which could not be read"
+        )
     if restless := list(dict.fromkeys(map(str, variation.restless))):
-        omissions.insert(0, f"what varies by itself in {_names(restless)}")
+        omissions.insert(0, _in_tables("what varies by itself in", restless))
     if shifted := sorted(variation.after_gaps):
         omissions.append(
-            f"what may derive from IDs after a gap in a sequence, in {_names(shifted)}"
+            _in_tables("what may derive from IDs after a gap in a sequence, in", shifted)
         )
     if restarted := sorted(set(map(str, comparison.after_restarts))):
-        omissions.append(f"what restarts added or changed in {_names(restarted)}")
+        omissions.append(_in_tables("what restarts added or changed in", restarted))
     touched = {name for change in changes for name in change.tables if variation.includes(name)}
     yield from _varying_fields(variation, sorted(touched.union(tables)))
     if comparison.undecided:
         attempts_text = plural(comparison.undecided, "attempt")
-        omissions.insert(
-            0, f"the state after {attempts_text} in which only some actions succeeded"
-        )
-    for text in omissions[:_NAMED_MAX]:
-        yield "ignored", text
+        text = f"the state after {attempts_text} in which only some actions succeeded"
+        omissions.insert(0, Remark(Label.UNCHECKED, text))
+    yield from omissions[:_NAMED_MAX]
     if len(omissions) > _NAMED_MAX:
-        yield "", f"and {len(omissions) - _NAMED_MAX} more"
+        yield Remark(
+            Label.UNCHECKED,
+            f"{plural(len(omissions) - _NAMED_MAX, 'further part')} of the data",
+        )
     if used := [
         text for text in trials.settings.dismiss if text not in trials.dismissals.unused
     ]:
-        yield "ignored", f"what matches dismiss: {and_list(used)}"
+        yield Remark(
+            Label.UNCHECKED, f"what matches dismiss: {and_list(used)}", "what matches dismiss"
+        )
     for pattern in trials.dismissals.unused:
-        yield "warning", f"nothing that changed matched dismiss '{pattern}'"
+        yield Remark(Label.WARNING, f"nothing that changed matched dismiss '{pattern}'")
 
 
-def _varying_fields(
-    variation: Variation, tables: Sequence[TableName]
-) -> Iterator[tuple[str, str]]:
+def _in_tables(omission: str, names: Sequence[str]) -> Remark:
+    tables = _names(names) if len(names) == 1 else f"{len(names)} tables"
+    return Remark(Label.UNCHECKED, f"{omission} {_names(names)}", f"{omission} {tables}")
+
+
+def _varying_fields(variation: Variation, tables: Sequence[TableName]) -> Iterator[Remark]:
     varying = {
         f"{name}.{field_name(field.path)}".rstrip("."): field.is_loose
         for name in tables
@@ -215,9 +227,11 @@ def _varying_fields(
         if not ("?" in name.name and (name.unit, *field.path) in _MASKED_FIELDS)
     }
     if loose := sorted(name for name, is_loose in varying.items() if is_loose):
-        yield (
-            "ignored",
-            f"the contents of {_names(loose)}, which vary and cannot be compared by parts",
-        )
+        text = f"the contents of {_names(loose)}, which vary and cannot be compared by parts"
+        yield Remark(Label.UNCHECKED, text, OMITTED)
     if exact := sorted(name for name, is_loose in varying.items() if not is_loose):
-        yield "ignored", f"the parts of {_names(exact)} that also vary without faults"
+        text = f"the parts of {_names(exact)} that also vary without faults"
+        yield Remark(Label.UNCHECKED, text, OMITTED)
+    if varying:
+        values = plural(len(varying), "value that also varies", "values that also vary")
+        yield Remark(Label.UNCHECKED, OMITTED, f"{values} without faults")

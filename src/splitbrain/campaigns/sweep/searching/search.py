@@ -17,8 +17,9 @@ from typing import Any, TypeVar
 from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt
 from splitbrain.campaigns.sweep.calls import CLIENT, AttemptSchedule, Observed
 from splitbrain.campaigns.sweep.planning import gaps
+from splitbrain.campaigns.sweep.planning.findings import Finished
 from splitbrain.campaigns.sweep.planning.treatments import Treatment
-from splitbrain.campaigns.sweep.planning.verdict import Finished
+from splitbrain.campaigns.sweep.remarks import Reason, Remark
 from splitbrain.campaigns.sweep.searching.batch import AttemptBatch, SuspectSchedule
 from splitbrain.campaigns.sweep.searching.confirming import LeadExaminer
 from splitbrain.campaigns.sweep.searching.controls import ControlAttempts
@@ -29,6 +30,7 @@ from splitbrain.campaigns.sweep.settings import ENDLESS
 from splitbrain.campaigns.sweep.states.starter import Language
 from splitbrain.checkers.runs.attempts import NO_EFFECT
 from splitbrain.results.text import plural
+from splitbrain.results.verdict_layout import Label
 
 _T = TypeVar("_T")
 Steps = Generator[NextAttempt | AttemptBatch, Any, _T]
@@ -54,8 +56,10 @@ class SweepSearch:
         try:
             self._is_planned = yield from self._recorder.record()
         except SweepOutOfTime:
-            text = "the time ran out during the recordings; raise minutes"
-            self._findings.obstacle = "budget", text
+            text = (
+                "the time ran out before the first fault, while the test's calls were recorded"
+            )
+            self._findings.obstacle = Reason("budget", text)
         self._findings.uses_snapshot = self._habits.snapshot.state == "used"
         if not self._is_planned or self._trials.only is not None:
             return self._is_planned
@@ -64,7 +68,11 @@ class SweepSearch:
             return True
         self._conclude(is_complete=True)
         if not self._findings.gaps:
-            self._findings.obstacle = "vacuous", "none of the chosen faults applies to any call"
+            self._findings.obstacle = Reason(
+                "vacuous",
+                "none of the chosen faults applies to any call",
+                "choose more faults in nemesis (--nemesis)",
+            )
         return False
 
     def sweep(self, is_parallel: Callable[[], bool]) -> Steps[None]:
@@ -84,7 +92,7 @@ class SweepSearch:
         except SweepOutOfTime:
             self.end_early()
             left = plural(max(1, len(self._plan)), "attempt")
-            findings.obstacle = "budget", f"the time ran out with {left} left; raise minutes"
+            findings.obstacle = Reason("budget", f"the time ran out with {left} left")
         else:
             self._conclude(is_complete=findings.failure is None)
             yield from self._test_check()
@@ -98,7 +106,11 @@ class SweepSearch:
         if schedule.control:
             number = schedule.control.action
             if self._habits.actions[number - 1 : number] != [False]:
-                findings.obstacle = NO_EFFECT, f"the test has no action {number} outside a race"
+                findings.obstacle = Reason(
+                    NO_EFFECT,
+                    f"the test has no action {number} outside a race",
+                    "run the whole sweep, which prints the attempts that can be repeated",
+                )
                 return
             findings.double_orders = 1
             yield from self._controls.perform_in_a_row(schedule.control)
@@ -116,9 +128,8 @@ class SweepSearch:
             if self._trials.settings.controls and findings.has_check:
                 yield from self._controls.test_check()
         except SweepOutOfTime:
-            findings.remarks.append(
-                ("skipped", "some control attempts, because the time ran out")
-            )
+            text = "whether your check notices all kinds of damage, because the time ran out"
+            findings.remarks.append(Remark(Label.UNCHECKED, text))
 
     def end_early(self) -> None:
         """Record what an unfinished sweep has shown."""
@@ -198,12 +209,14 @@ class SweepSearch:
             else:
                 findings.doubts.append((NO_EFFECT, miss))
         findings.gaps += trials.bypasses.gaps()
-        findings.remarks += [("skipped", text) for text in trials.bypasses.omissions()]
+        findings.remarks += trials.bypasses.omissions()
         if endless := sorted(self._habits.late_polls & idle.writing):
             waited_s = ENDLESS * trials.settings.recovery_s
-            findings.remarks.append(("assumed", gaps.endless_text(endless, waited_s)))
+            findings.remarks.append(gaps.endless_remark(endless, waited_s))
         for pattern in self._habits.exclusions.unused:
-            findings.remarks.append(("warning", f"no call matched exclude '{pattern}'"))
+            findings.remarks.append(
+                Remark(Label.WARNING, f"no call matched exclude '{pattern}'")
+            )
         if not is_complete:
             return
         if leaked := self._leaked_writes():

@@ -31,15 +31,17 @@ from splitbrain.campaigns.sweep.observing.snapshot import objection_remark
 from splitbrain.campaigns.sweep.observing.traffic import Habits
 from splitbrain.campaigns.sweep.planning import decisions, gaps
 from splitbrain.campaigns.sweep.planning.failed_starts import FailedStart, FailedStartLead
+from splitbrain.campaigns.sweep.planning.findings import Finished, SweepFindings
 from splitbrain.campaigns.sweep.planning.leaks import FirstCalls
 from splitbrain.campaigns.sweep.planning.plan import SweepPlan
 from splitbrain.campaigns.sweep.planning.timers import DeferredCalls
-from splitbrain.campaigns.sweep.planning.verdict import Finished, SweepFindings
+from splitbrain.campaigns.sweep.remarks import Remark
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.campaigns.sweep.states.leads import AttemptOutcome, StateComparison
 from splitbrain.campaigns.sweep.states.variation import Dismissals
 from splitbrain.checkers.runs.attempts import TEST_ERROR
 from splitbrain.results.sweeps import AttemptResult
+from splitbrain.results.verdict_layout import Label
 
 _TRIES: Final = 3
 _TRIES_AMONG_IDLE_CALLS: Final = 10
@@ -143,9 +145,13 @@ class SweepTrials:
         reduced_limit = self.application.limit_without_ptrace
         self.is_traced = self.uses_ptrace and may_keep_seccomp and bool(reduced_limit)
         self.uses_ptrace = False
-        self.findings.tracer_lines = [
-            ("untraced", f"the sweep ran without its tracer (ptrace), under which {problem}"),
-            ("", reduced_limit if self.is_traced else self.application.untraced_limit),
+        limit = reduced_limit if self.is_traced else self.application.untraced_limit
+        self.findings.tracer_remarks = [
+            Remark(
+                Label.WARNING,
+                f"the sweep ran without its tracer (ptrace), under which {problem}",
+            ),
+            Remark("", limit),
         ]
 
     @property
@@ -438,8 +444,8 @@ class SweepTrials:
                     return (yield from self._confirm(request, tried))
                 findings.repetitions = repetition
                 if is_traced and has_tracer:
-                    text = "may be the cause, because the attempt could not be made without it"
-                    findings.tracer_lines.append(("tracer", text))
+                    text = "the tracer may be the cause, because the attempt could not run without it"
+                    findings.tracer_remarks.append(Remark(Label.WARNING, text))
                 if start:
                     yield from self._accept_failed_start(failure, start)
                 else:
@@ -486,14 +492,14 @@ class SweepTrials:
                 f"{start.node} did not start in time in attempt {failure.record.number}, but did "
                 "when that was repeated; if it is slow, raise ready_s (--ready-s)"
             )
-            findings.remarks.append(("warning", text))
+            findings.remarks.append(Remark(Label.WARNING, text))
             self.keep_outcome(passed.trace)
             self.record_pass(passed.trace, had_error=False)
             return passed
         if start and not passed and last.result == "error":
             findings.doubts.append((TEST_ERROR, last.trace.finished))
             text = f"{start.node} may only need more time to recover; raise recovery_s"
-            findings.remarks.append(("warning", text))
+            findings.remarks.append(Remark(Label.WARNING, text))
         else:
             findings.doubts.append(("unconfirmed", failure))
         return None
@@ -528,8 +534,8 @@ class SweepTrials:
                 passes += 1
         if recurrences < needed:
             if recurrences:
-                text = "may be the cause, because the failure recurred only under it"
-                self.findings.tracer_lines.append(("tracer", text))
+                text = "the tracer may be the cause, because the failure recurred only under it"
+                self.findings.tracer_remarks.append(Remark(Label.WARNING, text))
             return False
         self.tracer_failures.append(failure)
         self.keep_outcome(passed.trace)

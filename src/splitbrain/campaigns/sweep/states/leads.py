@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from splitbrain.campaigns.sweep.calls import NO_FAULTS, AttemptSchedule
-from splitbrain.campaigns.sweep.planning.verdict import Finished
+from splitbrain.campaigns.sweep.planning.findings import Finished
 from splitbrain.campaigns.sweep.states.changes import StateChange
 from splitbrain.campaigns.sweep.states.differences import StateDifference, differences
 from splitbrain.campaigns.sweep.states.naming import (

@@ -1,0 +1,60 @@
+"""The lines of a verdict about a failure that has recurred, and has stopped the sweep."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from splitbrain.campaigns.sweep.planning.findings import Finished, SweepFindings
+from splitbrain.campaigns.sweep.planning.plan import SweepPlan
+from splitbrain.campaigns.sweep.remarks import Remark
+from splitbrain.campaigns.sweep.verdicts.tested import effort_text
+from splitbrain.results.text import plural
+from splitbrain.results.verdict_layout import Label
+
+
+def failure_remarks(
+    failure: Finished, findings: SweepFindings, plan: SweepPlan
+) -> Iterator[Remark]:
+    yield Remark(Label.TESTED, f"{_history(failure, findings)} {effort_text(findings)}")
+    if not findings.is_single:
+        yield Remark(Label.UNTESTED, _remainder(failure, plan))
+    if start := failure.failed_start:
+        yield Remark(
+            Label.ASSUMED,
+            f"{start.waited_s:.0f} s is enough for {start.node} to start, as it was without faults; "
+            "if it is only slow, raise ready_s",
+        )
+    elif failure.waited_s >= 1:
+        text = (
+            f"the application recovers within {failure.waited_s:.0f} s, for which the check was "
+            "retried; if it needs longer, raise recovery_s"
+        )
+        yield Remark(Label.ASSUMED, text)
+    for step in failure.schedule.steps:
+        if step.fault == "callee-kill":
+            yield Remark(
+                Label.ASSUMED,
+                f"{step.point.name.callee} keeps its state in files; if it is a mock, give it "
+                "faults=False, or protect it in a Compose project",
+            )
+
+
+def _history(failure: Finished, findings: SweepFindings) -> str:
+    recurrence = "this failure recurred when it was repeated"
+    if findings.repetitions > 1:
+        recurrence = f"this failure recurred in only 1 of {findings.repetitions} repetitions"
+    if faults := sum(1 for schedule in findings.passed if schedule.steps):
+        return f"the test passed with {plural(faults, 'other fault')}, and {recurrence}"
+    if failure.schedule.steps:
+        return f"the test passed without faults, and {recurrence}"
+    return recurrence
+
+
+def _remainder(failure: Finished, plan: SweepPlan) -> str:
+    if left := sum(schedule != failure.schedule for schedule in plan.remaining):
+        remainder = plural(left, "further attempt")
+    elif plan.ledger.entries:
+        remainder = "any attempts that this one would have led to"
+    else:
+        remainder = "all faults"
+    return f"{remainder}, because the sweep stopped at its first failure"
