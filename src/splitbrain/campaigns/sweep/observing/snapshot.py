@@ -6,6 +6,9 @@ it saves work, and the test passes from it with the same calls.
 
 A first start is worth saving if it makes ``_MANY_WRITES`` kinds of writes, if a program still writes
 ``_LONG_S`` after its first call, or if it takes that long and leaves files.
+
+If it also takes ``_COSTLY_S``, and no program has a setup, the depths below ``full`` save the
+snapshot from the first attempt's own start.
 """
 
 from __future__ import annotations

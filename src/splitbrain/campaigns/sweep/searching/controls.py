@@ -89,6 +89,11 @@ class ControlAttempts:
             yield f"a lost write ({name.caller} -> {name.callee} {name.signature})", schedule
 
     def _judge(self, damage: str, trace: AttemptTrace | None) -> ControlRecord:
+        """Decide whether the check has noticed damage. Damage without a trace does not count.
+
+        A skipped action has left a trace if the state differs, or if it would have written to data
+        that cannot be compared.
+        """
         if trace is None or trace.outcome is None:
             return ControlRecord(damage=damage, result="inconclusive")
         traces = StateComparison(self._trials.outcomes, Dismissals(())).traces(trace.outcome)
