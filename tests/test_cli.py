@@ -282,6 +282,15 @@ def test_lists_have_the_same_entries_in_text_and_json() -> None:
     assert all(bug["command"].startswith("splitbrain run ") for bug in bugs)
 
 
+def test_the_faults_of_sweeps_are_listed_apart() -> None:
+    from splitbrain.campaigns.sweep.calls import FAULT_SIDES
+
+    output = json.loads(call("list", "faults", "--json").stdout)
+    assert {row["name"] for row in output["sweep_faults"]} == set(FAULT_SIDES)
+    assert "deadlock" not in {row["name"] for row in output["faults"]}
+    assert "\ndeadlock " in call("list", "faults").stdout
+
+
 def test_repeat_command_produces_the_same_spec(tmp_path: Path) -> None:
     from splitbrain.runner import catalog as catalogs
 

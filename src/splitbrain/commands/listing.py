@@ -128,9 +128,11 @@ def command(
     if kind == "sequences":
         _print_sequences(rows, catalog, as_json=as_json)
         return
+    if _OLD_KINDS.get(kind, kind) == "faults":
+        _print_faults(rows, json_key=kind if as_json else None)
+        return
     if as_json:
-        fields = BUG_FIELDS if kind == "bugs" else FIELDS
-        click.echo(json.dumps({kind: [dict(zip(fields, row, strict=True)) for row in rows]}))
+        click.echo(json.dumps({kind: _entries(rows, BUG_FIELDS if kind == "bugs" else FIELDS)}))
         return
     if kind == "bugs":
         for name, short, seeds, anomalies, run in rows:
@@ -139,9 +141,32 @@ def command(
                 f"{seeds}:\n    {run}"
             )
         return
+    _print_rows(rows)
+
+
+def _entries(
+    rows: Sequence[tuple[str, ...]], fields: Sequence[str] = FIELDS
+) -> list[dict[str, str]]:
+    return [dict(zip(fields, row, strict=True)) for row in rows]
+
+
+def _print_rows(rows: Sequence[tuple[str, ...]]) -> None:
     width = max((len(row[0]) for row in rows), default=0)
     for row in rows:
         click.echo(f"{row[0]:{width}}  {row[1]}".rstrip())
+
+
+def _print_faults(rows: Sequence[tuple[str, ...]], *, json_key: str | None) -> None:
+    """The faults of sweeps are listed apart, because a name such as ``kill`` occurs in both."""
+    from splitbrain.campaigns.sweep.fault_list import DESCRIPTIONS
+
+    sweep_rows = list(DESCRIPTIONS.items())
+    if json_key is not None:
+        click.echo(json.dumps({json_key: _entries(rows), "sweep_faults": _entries(sweep_rows)}))
+        return
+    _print_rows(rows)
+    click.echo("\nThe faults of 'splitbrain sweep', each of which strikes one call:")
+    _print_rows(sweep_rows)
 
 
 def _print_options(
