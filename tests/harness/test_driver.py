@@ -479,6 +479,18 @@ def test_failed_restart_is_a_crash_only_if_the_node_exited_on_its_own(toy, statu
     assert bool(messages) is not bool(crashed)
 
 
+@pytest.mark.parametrize("has_crashed", [True, False])
+def test_a_recorded_crash_is_not_repeated_as_a_warning(toy, caplog, monkeypatch, has_crashed):
+    async def teardown(self):
+        raise NodeFailed("n2", "does not start")
+
+    run = toy()
+    monkeypatch.setattr(type(run.nemesis), "teardown", teardown)
+    run.run(timed_actions={2.0: lambda toy: toy.testbed.crash("n2" if has_crashed else "n3")})
+    warning = "splitbrain: warning: healing the faults failed: node n2: does not start"
+    assert caplog.messages == ([] if has_crashed else [warning])
+
+
 # --- interruption and failures ---------------------------------------------------------------------
 
 

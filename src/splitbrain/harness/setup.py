@@ -149,6 +149,7 @@ class Setup:
 
     Attributes:
         clients: the workers of the clients.
+        crashed_nodes: the nodes of which the history records a crash.
         op_limit_ns: the time after which the harness cancels a client operation and records info.
         nemesis_limit_ns: the corresponding limit for nemesis operations.
         recovery_s: how long to wait for every worker to succeed after the last fault is healed.
@@ -176,6 +177,7 @@ class Setup:
         self._testbed_open = self._system_started = self._nemesis_ready = False
         self._is_system_stopped = False
         self.clients: list[ClientWorker] = []
+        self.crashed_nodes: set[str] = set()
         self._client_proxy: ClientProxy | None = None
         self._leader_watcher: asyncio.Task[None] | None = None
         self.leader_changes: list[LeaderChange] = []
@@ -308,7 +310,7 @@ class Setup:
         """Create and set up the fault packages. Their random schedules count from this time."""
         self._make_nemesis()
         self._nemesis_ready = True
-        await self._run_step("nemesis setup", self.nemesis.setup())
+        await self._run_step("preparing the faults", self.nemesis.setup())
         return NemesisWorker(NEMESIS, on_finished, on_failure, self.nemesis)
 
     async def _open_client(self, worker: ClientWorker) -> None:
@@ -406,27 +408,36 @@ class Setup:
                 await step()
         except Exception as exc:  # noqa: BLE001  # the remaining steps must still run
             self.record_message(f"{description}: {one_line(exc)}")
-            _logger.warning("splitbrain: warning: %s failed: %s", description, one_line(exc))
+            if isinstance(exc, NodeFailed) and exc.node in self.crashed_nodes:
+                return  # the verdict reports the crash, and a dead node leaves nothing behind
+            reason = _reason(exc, limit_s)
+            _logger.warning("splitbrain: warning: %s failed: %s", description, reason)
+
+    async def _heal_faults(self) -> None:
+        await self._clean_up("healing the faults", self.nemesis.teardown, _NEMESIS_TIMEOUT_S)
 
     async def force_heal(self) -> None:
         """Heal everything after a failure, without recording it in the history."""
         if self._nemesis_ready:
-            await self._clean_up("nemesis teardown", self.nemesis.teardown, _NEMESIS_TIMEOUT_S)
+            await self._heal_faults()
         await self._clean_up(
-            "healing", lambda: heal_and_restart(self.testbed, self.testbed.time_ns())
+            "restarting the nodes and restoring the network",
+            lambda: heal_and_restart(self.testbed, self.testbed.time_ns()),
         )
 
     async def close_clients(self) -> None:
         """Call ``teardown`` on the first open client, and then close all clients."""
         clients = [worker.client for worker in self.clients if worker.client is not None]
         if clients:
-            await self._clean_up("client teardown", clients[0].teardown)
+            await self._clean_up("the cleanup of the workload's client", clients[0].teardown)
         for worker in self.clients:
             await worker.close()
 
     async def probes(self) -> dict[str, int]:
         """Return the system's counters, such as how often each seeded bug's code ran."""
-        return dict(await self._try_step("probes", self.running.probes) or {})
+        return dict(
+            await self._try_step("reading the system's counters", self.running.probes) or {}
+        )
 
     def system_events(self) -> Sequence[Mapping[str, Any]]:
         """Return the events that report the system's own counters, if it has any."""
@@ -449,7 +460,7 @@ class Setup:
         if self._nemesis_ready and not failed:
             if cause := await self._diagnose_links():
                 self._record(LINK_DIAGNOSIS, text=cause)
-            await self._clean_up("nemesis teardown", self.nemesis.teardown, _NEMESIS_TIMEOUT_S)
+            await self._heal_faults()
         if self._client_proxy is not None:
             await self._clean_up("stopping the client proxies", self._client_proxy.close)
         if self._leader_watcher is not None:
@@ -458,6 +469,15 @@ class Setup:
             )
         if self._system_started:
             await self._clean_up("stopping the system", self.running.stop, 2 * _STEP_TIMEOUT_S)
+
+
+def _reason(error: Exception, limit_s: float) -> str:
+    """Describe why a step failed. splitbrain's own errors need no class name."""
+    if isinstance(error, TimeoutError) and not str(error):
+        return f"it did not finish within {limit_s:g} s"
+    if isinstance(error, CannotError):
+        return " ".join(str(error).split())
+    return one_line(error)
 
 
 async def _end_task(task: asyncio.Task[None]) -> None:

@@ -32,7 +32,15 @@ from splitbrain.results.stored_result import TriedFault
 from splitbrain.results.text import and_list, key_text, plural
 
 _FAILED_NODE: Final = re.compile(r"NodeFailed: node (\S+): ")
-"""The error of a fault that restarted a node, which then did not become ready."""
+
+
+def failed_node(error: str | None) -> str | None:
+    """Return the node that did not become ready after a fault restarted it, if that is the error.
+
+    Histories have this fact only as text, so the form of ``NodeFailed`` is frozen.
+    """
+    match = _FAILED_NODE.match(error or "")
+    return match[1] if match else None
 
 
 class Application(msgspec.Struct, frozen=True, kw_only=True):
@@ -101,7 +109,7 @@ class Application(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def has_struck(self) -> bool:
         """Whether the fault may have had an effect."""
-        if _FAILED_NODE.match(self.error or ""):
+        if failed_node(self.error):
             return True
         return self.effect != "no-effect" and not self.missed
 
@@ -162,9 +170,9 @@ def _application(band: Band, history: History) -> Application:
     parameters, targets = (band.value.get(name) for name in ("parameters", "targets"))
     targets = targets if isinstance(targets, list | tuple) else [targets] if targets else []
     error = completion.error if completion is not None else None
-    if failed := _FAILED_NODE.match(error or ""):
+    if node := failed_node(error):
         # The history then only has a role, such as "all".
-        targets = [failed[1]]
+        targets = [node]
     applied_ns = completion.time_ns if completion is not None else None
     awaits_new_pod = removes_pod(band.fault, observations(band))
     application = Application(

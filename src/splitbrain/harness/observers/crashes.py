@@ -33,6 +33,7 @@ class Crashes(RunObserver):
             if crash_id in self._recorded:
                 continue
             self._recorded.add(crash_id)
+            self._run.setup.crashed_nodes.add(crash.node)
             event = crash_event(crash)
             self._run.record_event(event.f, event.value, event.node)
             self._on_crash()

@@ -27,7 +27,7 @@ from splitbrain.checkers.runs.unhandled import MISTAKE, exception_class, is_mist
 from splitbrain.checkers.verdict import Result
 from splitbrain.history.op import Op
 from splitbrain.results.anomalies import ReportedAnomaly, background_exceptions, leaves
-from splitbrain.results.bands import Application
+from splitbrain.results.bands import Application, failed_node
 from splitbrain.results.report.frame import OK, OUTCOMES, Frame
 from splitbrain.results.report.page import Page
 from splitbrain.results.report.size_limits import cut
@@ -188,6 +188,7 @@ def _background_problems(page: Page) -> list[Problem]:
 
 def _run_problems(nemesis: Sequence[Op]) -> list[Problem]:
     """Find out from the nemesis events why the run ended early."""
+    crashed = {op.node for op in nemesis if op.f == "node-crash" and op.node}
     problems = []
     for op in nemesis:
         value = op.value if isinstance(op.value, dict) else {}
@@ -195,6 +196,8 @@ def _run_problems(nemesis: Sequence[Op]) -> list[Problem]:
             problems.append(Problem("the run failed", str(value["error"]), op=op.index))
         elif op.f == "phase" and value.get("interrupted"):
             problems.append(Problem("the run was interrupted", clock(op.time_ns)))
+        elif failed_node(op.error) in crashed:
+            continue  # the crash is listed as a problem of the system
         elif op.error and not op.f.startswith("start-"):
             problems.append(Problem(f"{op.f} failed", op.error, op=op.index))
     return problems
