@@ -54,7 +54,7 @@ from splitbrain.errors import (
 )
 from splitbrain.systems.client_program.client_adapter import ServedByProgram
 from splitbrain.systems.clients import Prefixed
-from splitbrain.systems.common.sessions import closing
+from splitbrain.systems.common.sessions import closing, unusable_server
 from splitbrain.systems.deployment_calls import DeploymentCalls
 from splitbrain.systems.prefixed_objects import PrefixedObjects
 from splitbrain.systems.programs import program_on, start_programs
@@ -271,10 +271,7 @@ class DeployedCluster(RunningSystem):
                 self._may_have_data = True
                 await self._calls.method("create_namespace")
         except _SERVER_ERRORS as error:
-            raise HostError(
-                f"cannot use the server at {self._describe(node)}: {error}. Check that the "
-                "server is running and that the address is correct."
-            ) from error
+            raise unusable_server(self._describe(node), error) from error
 
     async def _try_client(self, node: str) -> None:
         async with closing(await self._session(self._spec.vocabulary, node)) as session:

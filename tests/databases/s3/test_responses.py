@@ -201,6 +201,25 @@ def test_a_missing_permission_is_found_with_the_fewest_writes(
     assert sum(method == "PUT" for method, _, _ in server.requests) == puts
 
 
+@pytest.mark.parametrize(
+    ("failures", "advice"),
+    [
+        ([error(429, "TooManyRequests")] * 3, "limiting requests"),
+        ([error(503, "SlowDown")], "limiting requests"),
+        ([error(500, "InternalError")], "The server failed"),
+    ],
+)
+def test_only_a_denial_is_answered_with_a_permission(server, monkeypatch, failures, advice):
+    monkeypatch.setattr("splitbrain.systems.s3.connection._THROTTLE_S", 0)
+
+    def prove(session):
+        return RemovalProof(session._connection, "run/", Leftovers()).remove_object()
+
+    message = str(result_of(server, prove, [DENIED, *failures]))
+    assert advice in message
+    assert "Grant" not in message
+
+
 def test_no_upload_begins_unless_it_can_be_aborted(server):
     async def upload(session):
         await RemovalProof(session._connection, "run/", session._leftovers).remove_upload()

@@ -215,9 +215,11 @@ class Queue:
                 self._database.execute("DELETE FROM writes")
                 self._insert(_row(identity, last_number, _BEGIN, "", b""))
         except sqlite3.Error as error:
+            advice = "Choose another directory with --dir"
+            if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL:
+                advice = "Free some disk space, or choose another directory with --dir"
             raise HostError(
-                f"cannot write to the queue {self._path}: {error}. Free some disk space, or "
-                "choose another directory with --dir"
+                f"cannot write to the queue {self._path}: {error}. {advice}"
             ) from error
 
     def add(self, write: Write, *, with_receipt: bool = False) -> None:

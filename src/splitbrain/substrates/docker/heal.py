@@ -32,6 +32,12 @@ _AGENT_S = 30
 _FAILURES = (docker.errors.DockerException, requests.exceptions.RequestException)
 
 
+def _remedy(error: Exception) -> str:
+    if "Permission denied" in reason(error):  # the client library hides the errno
+        return "Give this user access to Docker's socket"
+    return "Start Docker"
+
+
 def remove_labelled(label: str, url: str = "") -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Remove all containers, networks, volumes and images with the label, even running ones.
 
@@ -49,7 +55,7 @@ def remove_labelled(label: str, url: str = "") -> tuple[tuple[str, ...], tuple[s
     except _FAILURES as error:
         problem = (
             f"cannot remove the Docker objects of run {label}: Docker is unreachable "
-            f"({reason(error)}). Start Docker, then run splitbrain heal again"
+            f"({reason(error)}). {_remedy(error)}, then run splitbrain heal again"
         )
         return (), (problem,)
     filters = {"label": f"{RUN}={label}"}
@@ -107,7 +113,7 @@ def restore_borrowed(
             names = ", ".join(borrowed.name for borrowed in containers)
             left.append(
                 f"cannot restore containers {names} of run {label}: Docker is unreachable "
-                f"({reason(error)}). Start Docker, then run splitbrain heal again"
+                f"({reason(error)}). {_remedy(error)}, then run splitbrain heal again"
             )
             continue
         for borrowed in containers:

@@ -27,7 +27,7 @@ from splitbrain.substrates.real.node import Host, Instance, Paths, ProcessState,
 from splitbrain.substrates.tools import data_cache, procfs
 from splitbrain.substrates.tools.agent import Agent
 from splitbrain.substrates.tools.cgroups import is_frozen, writable_cgroups
-from splitbrain.substrates.tools.child import spawn
+from splitbrain.substrates.tools.child import shortage_advice, spawn
 from splitbrain.substrates.tools.keeper import KEEPER_CGROUP
 from splitbrain.substrates.tools.process_tree import ProcessTree, command
 from splitbrain.substrates.tools.procfs import search_path
@@ -102,10 +102,8 @@ class ProcessInstance(Instance, asyncio.Protocol):
             return await cls.attach(keeper, keeper.popen.stdout, cgroup)
         except ChildProcessError as error:
             why = error.strerror if error.errno else f"its keeper process exited (see {log})"
-            raise HostError(
-                f"{target}: cannot start {argv[0]!r}: {why}. Check that it is installed and "
-                "executable"
-            ) from None
+            advice = shortage_advice(error) or "Check that it is installed and executable"
+            raise HostError(f"{target}: cannot start {argv[0]!r}: {why}. {advice}") from None
 
     @classmethod
     async def attach(cls, keeper: Keeper, messages: object, cgroup: str) -> ProcessInstance:
@@ -275,9 +273,9 @@ class ProcessHost(Host):
                 process_group=0,
             )
         except OSError as error:
+            advice = shortage_advice(error) or "Check that it is installed"
             raise HostError(
-                f"node {self.name}: cannot run {argv[0]!r}: {error.strerror}. Check that it "
-                "is installed"
+                f"node {self.name}: cannot run {argv[0]!r}: {error.strerror}. {advice}"
             ) from error
         try:
             async with asyncio.timeout(timeout_s):

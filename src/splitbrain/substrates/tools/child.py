@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import os
 import signal
 import subprocess
@@ -124,6 +125,19 @@ class Child:
             listener()
 
 
+def shortage_advice(error: OSError) -> str | None:
+    """Return advice if a process could not start because this machine ran out of something."""
+    if error.errno in (errno.EMFILE, errno.ENFILE):
+        return "Raise the limit on open files (ulimit -n)"
+    if error.errno == errno.EAGAIN:
+        return "Raise the limit on processes (ulimit -u), or run fewer tests at a time"
+    if error.errno == errno.ENOMEM:
+        return "Free some memory, or run fewer tests at a time"
+    if error.errno in (errno.ENOSPC, errno.EDQUOT):
+        return "Free some disk space"
+    return None
+
+
 def spawn(
     argv: Sequence[str],
     *,
@@ -165,9 +179,11 @@ def spawn(
             )
     except OSError as error:
         run.journal.undone(act)
+        advice = shortage_advice(error) or (
+            "Check that the program is installed and executable, and that its log file is writable"
+        )
         raise HostError(
-            f"{target}: cannot start {argv[0]!r}: {error.strerror} ({error.filename}). Check "
-            "that the program is installed and executable, and that its log file is writable"
+            f"{target}: cannot start {argv[0]!r}: {error.strerror} ({error.filename}). {advice}"
         ) from error
     child = Child(popen, lambda: run.journal.undone(act))
     run.journal.done(act, pid=child.pid, start=child.start, group=child.pid)

@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
 
-from splitbrain import Definite, Txn, Undetermined, proxied, split_address
+from splitbrain import Definite, HostError, Txn, Undetermined, proxied, split_address
 
 T = TypeVar("T")
 Body = Callable[[Txn], Awaitable[T]]
@@ -20,6 +20,14 @@ GO_DURATION_UNITS: Final[Mapping[str, float]] = {"m": 60}
 """The ``units`` of a ``Setting`` such as ``1m30s``, in which ``m`` means minutes, not megabytes."""
 OTHER_VERSION: Final = "other-version"
 """The code of the ``Definite`` that ``Versioned.write`` raises if the key has another version."""
+NO_RESPONSE: Final = (
+    "no-connection",
+    "connection-failed",
+    "connection-lost",
+    "refused",
+    "timeout",
+)
+"""The codes of the errors that a wrong address or a stopped server causes."""
 
 
 class _Closable(Protocol):
@@ -35,6 +43,16 @@ async def closing(connection: C) -> AsyncIterator[C]:
         yield connection
     finally:
         await connection.close()
+
+
+def unusable_server(address: str, error: Exception) -> HostError:
+    """Return the error for an existing server. It has advice only if the server did not respond."""
+    problem = f"cannot use the server at {address}: {str(error).rstrip('.')}"
+    if isinstance(error, Definite | Undetermined) and error.code not in NO_RESPONSE:
+        return HostError(problem)
+    return HostError(
+        f"{problem}. Check that the server is running and that the address is correct."
+    )
 
 
 def encode_value(value: Any) -> bytes:

@@ -24,7 +24,7 @@ from splitbrain import (
     Undetermined,
     proxied,
 )
-from splitbrain.systems.common.sessions import closing, secret_of
+from splitbrain.systems.common.sessions import closing, secret_of, unusable_server
 from splitbrain.systems.common.side_effects import (
     HEADROOM_BYTES,
     allows_side_effects,
@@ -130,10 +130,7 @@ async def _log_in(endpoint: Endpoint, prefix: str, timeout_s: float) -> int:
                 f"cannot log in to {endpoint.address}: {error.detail}. Put the user in the URL "
                 f"(http://USER@{endpoint.address}), and the password in ETCD_PASSWORD."
             ) from None
-        raise HostError(
-            f"cannot use the server at {endpoint.address}: {error}. Check that the server is "
-            "running and that the address is correct."
-        ) from error
+        raise unusable_server(endpoint.address, error) from error
 
 
 async def delete_prefix(member: Member, prefix: str) -> None:

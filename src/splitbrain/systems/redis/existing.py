@@ -10,13 +10,14 @@ from typing import Final
 from redis.asyncio import Connection
 
 from splitbrain import Definite, Endpoint, HostError, RequestError, TestSpec, Undetermined
-from splitbrain.systems.common.sessions import closing, secret_of
+from splitbrain.systems.common.sessions import NO_RESPONSE, closing, secret_of
 from splitbrain.systems.common.side_effects import HEADROOM_BYTES, side_effect_error
 from splitbrain.systems.redis.connection import ReconnectingConnection, connected, info_of
 
 _SCHEMES: Final = {"redis": 6379, "rediss": 6379}
 _PASSWORD: Final = "REDISCLI_AUTH"  # noqa: S105 - the variable that redis-cli reads
 _REMEDIES: Final = {
+    **dict.fromkeys(NO_RESPONSE, "Check that it is running and that the address is correct."),
     "no-login": f"Set the password in {_PASSWORD}, and put the user in the URL.",
     "read-only": "The server is a replica. Use the address of the primary.",
     "other-node": "The server is part of a cluster. Use --system redis-cluster.",
@@ -64,12 +65,9 @@ def explaining(endpoint: Endpoint) -> Iterator[None]:
     try:
         yield
     except (Definite, Undetermined) as error:
-        remedy = _REMEDIES.get(
-            error.code, "Check that it is running and that the address is correct."
-        )
-        raise HostError(
-            f"cannot use the server at {endpoint.address}: {error.detail.rstrip('.')}. {remedy}"
-        ) from None
+        problem = f"cannot use the server at {endpoint.address}: {error.detail.rstrip('.')}."
+        remedy = _REMEDIES.get(error.code)
+        raise HostError(f"{problem} {remedy}" if remedy else problem) from None
 
 
 async def info_at(endpoint: Endpoint, address: str, section: str, timeout_s: float) -> bytes:

@@ -23,6 +23,17 @@ _PAUSES_S: Final = (0.0, 0.5, 1.5, 3.0)
 """A deletion that takes effect late is an anomaly for the workload to report."""
 
 
+def transient_remedy(code: str) -> str | None:
+    """Return advice for an error that says nothing about the bucket or the credentials."""
+    if code in ("throttled", "SlowDown"):
+        return "The server is limiting requests, so reduce the bucket's load or try again later"
+    if code in ("InternalError", "ServiceUnavailable") or code.startswith("http-5"):
+        return "The server failed, so check its log or try again later"
+    if code in ("timeout", "connection-failed", "incomplete-body"):
+        return "Check the URL, and that the server is running and reachable"
+    return None
+
+
 class RemovalProof:
     """The public methods raise HostError if data under ``prefix`` could not be removed."""
 
@@ -143,10 +154,10 @@ class RemovalProof:
         except (Definite, Undetermined) as error:
             if error.code in ("no-such-key", "NoSuchVersion", "NoSuchUpload"):
                 return {}
-            raise self._refusal(
-                f"{method} failed ({error})",
-                f"Grant s3:{permission}, and use a bucket that does not retain objects",
-            ) from error
+            remedy = transient_remedy(error.code) or "Use a bucket that does not retain objects"
+            if error.code in _DENIALS:  # a retention causes the same error
+                remedy = f"Grant s3:{permission}, and use a bucket that does not retain objects"
+            raise self._refusal(f"{method} failed ({error})", remedy) from error
 
     def _refusal(self, problem: str, remedy: str) -> HostError:
         return HostError(

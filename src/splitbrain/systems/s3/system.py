@@ -25,7 +25,7 @@ from splitbrain.systems.common.options import reject_server_options
 from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.s3.bucket import Bucket, existing_buckets
 from splitbrain.systems.s3.cleanup import Leftovers, remove_prefix
-from splitbrain.systems.s3.preflight import RemovalProof
+from splitbrain.systems.s3.preflight import RemovalProof, transient_remedy
 from splitbrain.systems.s3.session import S3Session
 
 if TYPE_CHECKING:
@@ -137,15 +137,18 @@ async def _inspect(connection: Connection, prefix: str) -> None:
     try:
         await connection.request_patiently("list_objects_v2", Prefix=prefix, MaxKeys=1)
     except Definite as error:
-        remedy = f"Check the URL, the credentials and the region ({bucket.region})."
+        remedy = (
+            transient_remedy(error.code)
+            or f"Check the URL, the credentials and the region ({bucket.region})"
+        )
         if error.code == "no-such-key":
             remedy = (
                 "The server took the bucket's name for a key, so the host already names a bucket. "
-                "Instead of https://BUCKET.HOST, write https://HOST/BUCKET?addressing=virtual."
+                "Instead of https://BUCKET.HOST, write https://HOST/BUCKET?addressing=virtual"
             )
         raise HostError(
             f"cannot list the bucket {bucket.name} at {bucket.address}: "
-            f"{str(error).rstrip('.')}. {remedy}"
+            f"{str(error).rstrip('.')}. {remedy}."
         ) from error
     await RemovalProof(connection, prefix, Leftovers()).inspect()
 

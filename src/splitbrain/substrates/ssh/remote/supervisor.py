@@ -391,6 +391,11 @@ def check_port(port: int) -> None:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             sock.bind(("", port))
+        except PermissionError:
+            raise Rejected(
+                f"this user may not listen on port {port}. Choose a port above 1023 with "
+                "--option port=PORT"
+            ) from None
         except OSError as error:
             raise Rejected(
                 f"port {port} is in use by another program ({error.strerror}). Stop that "
