@@ -1,7 +1,11 @@
-"""Recognizes the calls that a timer makes at about the time when the test begins. It does no I/O.
+"""Recognizes the calls that a program's timer makes near the start of a test. It does no I/O.
 
-A *late* write follows a program's readiness, and gets the faults of its startup. A *deferred* call
-precedes the first action in some attempts, and follows it in others. The action cannot be its cause.
+Such a call can fall on either side of a boundary, depending on the timing of the attempt:
+
+- A *late* write belongs to a program's startup, but comes after the program is ready. For example,
+  a job writes a row 50 ms after the port opens. It gets the same faults as the rest of the startup.
+- A *deferred* call comes after the test's first action in some attempts, and before it in others.
+  It therefore cannot be an effect of that action.
 """
 
 from __future__ import annotations
@@ -20,9 +24,10 @@ _Exchanges = Counter[tuple[tuple[Name, str], str]]
 def late_writes(
     calls: Sequence[Observed], usual: Collection[CallPoint], idle: IdleCalls
 ) -> list[Observed]:
-    """Return the writes among the calls before a test that are at no ``usual`` point of a startup.
+    """Return the writes before a test that are not among the ``usual`` calls of a startup.
 
-    A single write is learned as idle if it falls into the watch, so a heartbeat must also recur.
+    Heartbeats are omitted. A write that happened only once may also have been recorded as ``idle``,
+    so a write counts as a heartbeat only if it also occurs more than once in ``calls``.
     """
     counts = Counter(call.fingerprint for call in calls)
     writes = []
@@ -37,18 +42,20 @@ def late_writes(
 
 
 class DeferredCalls:
-    """Explains a missed fault by a call that has moved before the first action.
+    """Finds where a fault must strike when a timer's call has changed the numbers of the calls.
 
-    Calls are numbered from that action, so the others with its name then get lower numbers. The
-    missed number may have been that of a real write, which needs the fault at its new number.
+    Calls of one name are numbered from the test's first action. Suppose that in the recording, a
+    timer's INSERT is #1 and the order's INSERT is #2. In a later attempt, the timer's INSERT precedes
+    the action, so the order's INSERT is #1, and a fault at #2 misses. It must be tried at #1 instead.
 
-    The methods take the ``early`` calls of an attempt, and those of its ``test``.
+    In the methods, ``early`` has an attempt's calls before the first action, and ``test`` the rest.
     """
 
     def __init__(self) -> None:
         self._most = defaultdict[Name, _Exchanges](Counter)
+        """For each name, the most calls with each fingerprint and outcome in any one attempt."""
         self._shifts = Counter[AttemptSchedule]()
-        """For each schedule, the most early calls of its name in an attempt that has passed."""
+        """For each schedule, the largest ``_shift`` with which it has passed."""
 
     def observe(self, early: Sequence[Observed], test: Sequence[Observed]) -> None:
         for name, exchanges in _by_name([*early, *test]).items():
@@ -61,7 +68,11 @@ class DeferredCalls:
     def substitutes(
         self, schedule: AttemptSchedule, early: Sequence[Observed], test: Sequence[Observed]
     ) -> list[AttemptSchedule] | None:
-        """Return a missed fault at each remaining call of its name, or None if none was deferred."""
+        """Return the schedules to try instead of one whose fault missed its call.
+
+        There is one for each call of the same name after the first action. The result is None if
+        an early call does not explain the miss, for example because a call never happened.
+        """
         if len(schedule.steps) != 1 or schedule.is_startup or not _shift(schedule, early):
             return None
         (step,) = schedule.steps
@@ -79,11 +90,12 @@ class DeferredCalls:
         ]
 
     def has_passed(self, schedule: AttemptSchedule, early: Sequence[Observed]) -> bool:
-        """Whether a schedule has passed in an attempt with at least as many early calls."""
+        """Whether a schedule has already passed with its calls shifted at least as far."""
         return self._shifts[schedule] >= _shift(schedule, early)
 
 
 def _shift(schedule: AttemptSchedule, early: Sequence[Observed]) -> int:
+    """Count the early calls that have the same name as the call of the first fault."""
     return sum(call.name == schedule.steps[0].point.name for call in early)
 
 
