@@ -118,12 +118,12 @@ def describe(definition: dict[str, Any], kind: type) -> None:
         descriptions |= re.findall(
             r"^    (\w+): (.*(?:\n {8}.*)*)", attributes, flags=re.MULTILINE
         )
-    definition["description"] = _one_line(summary)
+    definition["description"] = _json_description(summary)
     for name, property_schema in definition.get("properties", {}).items():
         if name in descriptions:
-            property_schema["description"] = _one_line(descriptions[name])
+            property_schema["description"] = _json_description(descriptions[name])
 
 
-def _one_line(text: str) -> str:
+def _json_description(text: str) -> str:
     """Join docstring text into one line, and replace Python terms with JSON terms."""
     return " ".join(text.split()).replace("``", "`").replace("None", "null")

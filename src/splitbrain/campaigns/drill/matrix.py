@@ -43,6 +43,7 @@ from splitbrain.errors import (
     Unsupported,
 )
 from splitbrain.results.drill.record import Expect
+from splitbrain.results.text import join_lines
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.report import with_option_names
@@ -251,10 +252,10 @@ def _make_spec(given: Mapping[str, Any], catalog: Catalog) -> tuple[TestSpec, st
         if not isinstance(error, NotInstalled) and make_substrate().supports:
             raise
         if traits_of(given["on"]).nodes_outlive_runs:  # a complete spec would list them
-            return _outline(given), _one_line(error)
+            return _outline(given), join_lines(str(error))
         # Schedules and sequences can only be resolved for a test that can be run, so omit them.
         without_faults = {**given, "faults": None, "sequences": (), "skip_unsupported": False}
-        return make_spec(without_faults, catalog), _one_line(error)
+        return make_spec(without_faults, catalog), join_lines(str(error))
     return spec, ""
 
 
@@ -313,7 +314,7 @@ _KEY_OF_KIND: Mapping[str, str] = {
 def _problem(form: ScenarioForm, error: SplitbrainError, default_key: str = "") -> Problem:
     """Convert an error into a ``Problem`` that points to the line of the offending key."""
     key = _offending_key(form, error) or default_key
-    text = _one_line(error)
+    text = join_lines(str(error))
     if error.setting:  # in a drill file, a flag is written as a key
         text = text.replace(f"--{key}", key, 1)
     line = form.key_lines.get(key, form.line)
@@ -334,10 +335,6 @@ def _offending_key(form: ScenarioForm, error: SplitbrainError) -> str:
     if isinstance(error, MalformedFile):
         return "faults"
     return "nemesis" if isinstance(error, Unsupported) else ""
-
-
-def _one_line(error: SplitbrainError) -> str:
-    return " ".join(str(error).split())
 
 
 def missing_systems(scenarios: Sequence[Scenario]) -> Iterator[Problem]:

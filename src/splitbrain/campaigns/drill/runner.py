@@ -41,7 +41,7 @@ from splitbrain.results.drill.outputs import record_json
 from splitbrain.results.drill.record import DrillRecord, RunRecord, ScenarioRecord, Status
 from splitbrain.results.provenance import current_build
 from splitbrain.results.runs import CiJob, at_work, write_bytes
-from splitbrain.results.text import join_lines
+from splitbrain.results.verdict_text.lines import one_line
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
 
@@ -402,8 +402,3 @@ def record_of(
         directory=directory,
         again=result.again,
     )
-
-
-def one_line(text: str) -> str:
-    """Collapse text to one line, and replace unpaired surrogates, which cannot be encoded."""
-    return join_lines(text.encode(errors="replace").decode())
