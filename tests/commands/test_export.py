@@ -54,7 +54,7 @@ def test_single_key_export_is_valid_knossos_input(
     full_edn, edn = tmp_path / "whole.edn", tmp_path / "one.edn"
     result = invoke("export", invalid_run, "--format", "edn", "-o", full_edn)
     assert "values are [key value] pairs" in result.stderr
-    assert "internal events of the harness" in result.stderr
+    assert "internal events of splitbrain" in result.stderr
     assert not {op.f for op in read_edn(full_edn)} & {"replicas", "phase", "probes"}
     row = json.loads(invoke("check", invalid_run, "--json").stdout)
     invalid_key = row["anomalies"][0]["key"]

@@ -146,7 +146,7 @@ def _export_long_run(
             )
         elif format_ == "edn" and not whole:
             ops = for_jepsen(ops)
-            notes = ("omitted the internal events of the harness; use --all to include them",)
+            notes = ("omitted splitbrain's internal events; use --all to include them",)
         _save(to, (op for op, _ in zip(ops, written, strict=False)), format_)
     except Unsplittable as reason:
         raise RequestError(f"{file}: cannot export this history, because {reason}") from reason
@@ -174,7 +174,7 @@ def _edn_notes(ops: Iterable[Op], left_out: int) -> tuple[str, ...]:
         notes.append("no operation has a key, so values are not [key value] pairs")
     if left_out:
         notes.append(
-            f"omitted {left_out} internal events of the harness; use --all to include them"
+            f"omitted {left_out} internal events of splitbrain; use --all to include them"
         )
     return tuple(notes)
 

@@ -123,8 +123,8 @@ def run_in_user_namespace(
     if caller.outcome is None:
         heal()
         error = crash_error(child_exit.crash_report) or HarnessError(
-            f"the process that ran the test exited unexpectedly ({child_exit.reason}), so no "
-            "verdict was produced"
+            "the splitbrain process that ran the test exited unexpectedly "
+            f"({child_exit.reason}), so no verdict was produced"
         )
         if isinstance(error, ClientCrash):
             error.add_note(f"advice: {CLIENT_PROGRAM_ADVICE}")

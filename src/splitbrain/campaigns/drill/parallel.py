@@ -125,8 +125,8 @@ class ParallelRuns:
             directory = self._directories.pop(index, None)
             if isinstance(value, WorkerExit):
                 error = HostError(
-                    f"the worker process for this run exited ({value.reason}). If it ran out "
-                    "of memory, try --jobs 1"
+                    f"splitbrain's worker process for this run exited ({value.reason}). If it "
+                    "ran out of memory, try --jobs 1"
                 )
                 self._results[index] = BrokenRun.of(error, str(error), directory), 0.0
             else:

@@ -122,7 +122,7 @@ def imported_files(load: Sequence[str]) -> dict[str, str]:
         ((_, files),) = pool.results()
     if isinstance(files, WorkerExit):
         raise HostError(
-            f"cannot load {', '.join(load)}: the worker process exited unexpectedly "
+            f"cannot load {', '.join(load)}: splitbrain's worker process exited unexpectedly "
             f"({files.reason})"
         )
     return dict(files)

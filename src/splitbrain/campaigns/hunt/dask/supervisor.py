@@ -163,7 +163,9 @@ async def relay(
             connection.send_bytes(request)
             return connection.recv_bytes()
         except (KeyError, EOFError, OSError):
-            raise ConnectionError("the process that supervised its runs has exited") from None
+            raise ConnectionError(
+                "the splitbrain process that supervised its runs has exited"
+            ) from None
 
     return await asyncio.to_thread(exchange)
 

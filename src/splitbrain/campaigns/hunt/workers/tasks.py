@@ -362,7 +362,7 @@ class LocalWorkers(WorkerPool[int]):
         for number, reply in self.results(timeout_s):
             if isinstance(reply, WorkerExit):
                 error = crash_error(reply.crash_report) or HostError(
-                    f"the worker process for this run exited unexpectedly ({reply.reason})"
+                    f"splitbrain's worker process for this run exited unexpectedly ({reply.reason})"
                 )
                 reply = Reply(number, broken_run(error))
             replies.append(reply)
