@@ -73,21 +73,21 @@ def test_a_valid_run_passes(pytester):
 @pytest.mark.parametrize(
     ("takes", "body"), [("splitbrain", "assert splitbrain.valid"), ("", "pass"), ("splitbrain", "pass")]
 )  # fmt: skip
-def test_failure_shows_the_full_verdict_and_how_to_repeat_it(pytester, bad, takes, body):
+def test_failure_shows_the_verdict_and_how_to_repeat_it(pytester, bad, takes, body):
     bad(takes, body)
     result = run(pytester)
     result.assert_outcomes(failed=1)
     text = result.stdout.str()
     assert "INVALID: " in text
-    seed = re.search(r"^seed    (\d+)$", text, flags=re.MULTILINE)[1]
+    seed = re.search(r"^  tested .*, seed (\d+)\)$", text, flags=re.MULTILINE)[1]
     path = pytester.path.name
     assert f"::test_bad --splitbrain-seed {seed}\n" in text, path
-    report = re.search(r"^report  (.*)$", text, flags=re.MULTILINE)[1]
+    report = re.search(r"^  report +(.*)$", text, flags=re.MULTILINE)[1]
     assert Path(report).is_file()
     repeated_result = run(pytester, "--splitbrain-seed", seed)
     repeated_result.assert_outcomes(failed=1)
     verdict = re.search(
-        r"^INVALID: .*\n(  .*\n)+.* operations \(.*\)$", text, flags=re.MULTILINE
+        r"^INVALID: .*\n(  .*\n)+  tested .* operations .*$", text, flags=re.MULTILINE
     )[0]
     assert verdict in repeated_result.stdout.str()
 
@@ -132,7 +132,7 @@ def test_repetitions_are_separate_tests(pytester, bad):
     result = run(pytester, "--splitbrain-repeat", "3", "-v")
     result.assert_outcomes(failed=3)
     result.stdout.fnmatch_lines(["*::test_bad?repeat-2? FAILED*"])
-    assert "repeat-" not in "".join(re.findall(r"repeat  .*", result.stdout.str()))
+    assert "repeat-" not in "".join(re.findall(r"to repeat it: .*", result.stdout.str()))
     run(pytester, "--splitbrain-repeat", "0").stderr.fnmatch_lines(
         ["*--splitbrain-repeat: expected at least 1"]
     )
@@ -345,7 +345,7 @@ def test_unknown_verdict_fails_or_skips_as_configured(pytester):
     assert "UNKNOWN: " in result.stdout.str()
     result = run(pytester, "--splitbrain-unknown", "skip", "-rs")
     result.assert_outcomes(skipped=1)
-    result.stdout.fnmatch_lines(["SKIPPED * UNKNOWN: *", "  advice *", "report  *"])
+    result.stdout.fnmatch_lines(["SKIPPED * UNKNOWN: *", "  next *", "  report *"])
 
 
 @pytest.mark.parametrize("name", ["results_dir", "store"])
@@ -370,7 +370,9 @@ def test_it(splitbrain, n):
         result.assert_outcomes(failed=3)
         text = result.stdout.str()
         base = re.search(r"^splitbrain: base seed (\d+) ", text, flags=re.MULTILINE)[1]
-        return base, sorted(re.findall(r"^seed    (\d+)$", text, flags=re.MULTILINE))
+        return base, sorted(
+            re.findall(r"^  tested .*, seed (\d+)\)$", text, flags=re.MULTILINE)
+        )
 
     parallel_seeds = seeds(pytester.runpytest_subprocess(*NO_PLUGINS, "-n", "2"))
     assert seeds(run(pytester, "--splitbrain-base-seed", parallel_seeds[0])) == parallel_seeds

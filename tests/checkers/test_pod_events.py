@@ -75,14 +75,14 @@ def verdict(*ops, **expected):
         (event("rival-leaders"), "pod-leaders", "split brain"),
         (event("novel"), "pod-event", "text of novel"),
         (event("gap"), "pod-event", "needs begin_ns"),
-        (event("restart"), None, "pods 1 container was restarted"),
+        (event("restart"), None, "detail 1 container was restarted"),
         (event("early-restart"), None, "before the fault ended"),
         (event("back-off"), None, "the kubelet's back-off"),
         (event("replaced"), None, "1 pod was replaced"),
         (event("removed"), None, "other than splitbrain"),
         (event("unclean-stop"), None, "ended by an error"),
         (event("replaced", emptied=["wal"]), None, "new pods start with empty wal"),
-        (event("unselected"), None, "skipped text of unselected"),
+        (event("unselected"), None, "unchecked text of unselected"),
         (event("indirect"), None, "assumed text of indirect"),
     ],
 )
@@ -101,7 +101,7 @@ def test_a_play_states_that_its_killed_pod_came_back_early():
 
     for begin_s, overlaps in ((30, False), (45, True), (60, False)):
         _, text = verdict(*play(begin_s), event("early-restart"), sequences=("lagging",))
-        assert ("skipped the steps that need a killed pod to stay down" in text) == overlaps
+        assert ("untested the steps that need a killed pod to stay down" in text) == overlaps
 
 
 def test_one_injection_must_be_mostly_free_of_gaps():
@@ -125,7 +125,7 @@ def test_rejected_eviction_is_not_a_fault(request_):
     partial = removal("evict", GONE, SPARED, at_s=20)
     reason, text = verdict(*rejected, *partial, **expected)
     assert reason is None
-    assert "faults 1 eviction " in text
+    assert "with 1 eviction " in text
     assert "2 evictions were rejected" in text
     assert describe(*bands_of(History(partial))) == "a was evicted"
 
@@ -134,7 +134,7 @@ def test_deletion_needs_an_earlier_write_unless_it_is_a_plugins_fault():
     assert "before the last pod deletion" in verdict(*removal("delete", GONE, at_s=1))[1]
     reason, text = verdict(*removal("delete", {**GONE, "observed": "no file"}, at_s=1))
     assert reason is None
-    assert "faults 1 delete " in text
+    assert "with 1 delete " in text
 
 
 @pytest.mark.parametrize(

@@ -101,7 +101,7 @@ def test_an_established_cause_replaces_the_faults_before_the_anomaly(
     ]
     (invalid_run / "result.json").write_text(json.dumps(result))
     summary = (exported(invoke, invalid_run, tmp_path / "unpacked") / "summary.md").read_text()
-    assert f"{result['sentence']}\n  cause     needs a kill\n3 anomalies\n" in summary
+    assert f"{result['sentence']}\n  cause      needs a kill\n3 anomalies\n" in summary
 
 
 @pytest.mark.parametrize(

@@ -289,12 +289,18 @@ def test_valid_verdicts_take_one_line_when_several_paths_are_checked(invoke: Inv
     good, bad = (
         invoke("check", name, "--model", "register").stdout for name in ("good", "bad")
     )
-    assert good.endswith("\n2 operations\n")
-    assert bad.endswith("\n1 anomaly in 2 operations\n")
+    assert "\n  tested     2 operations\n" in good
+    assert bad.endswith(", add --report report.html\n")
     both = invoke("check", "good", "bad", "--model", "register").stdout
-    assert both == good.splitlines(keepends=True)[0] + bad
+    assert both == good.splitlines(keepends=True)[0] + bad.replace(
+        ", add --", ", check this path alone with --"
+    )
     row = json.loads(invoke("check", "bad", "--model", "register", "--json").stdout)
-    assert [f"bad: {row['summary']}", *row["details"]] == bad.splitlines()
+    full = invoke("check", "good", "bad", "--model", "register", "--verbose").stdout
+    assert full.startswith(good)
+    assert [f"bad: {row['summary']}", *row["details"]] == full.removeprefix(good).splitlines()[
+        :-1
+    ]
 
 
 def test_file_descriptor_paths_are_checked_in_this_process(

@@ -195,7 +195,7 @@ PACKED = gzip.compress(BANK.encode())
 @pytest.mark.parametrize(
     ("data", "message"),
     [
-        (PACKED + PACKED, "\n2 operations\n"),
+        (PACKED + PACKED, "tested     2 operations\n"),
         (gzip.compress((BANK * 2).encode("utf-16")), "VALID"),
         (gzip.compress(BANK.replace("39", ":x").encode()), "h.gz:2: invalid value"),
         (
@@ -214,7 +214,7 @@ def test_gzip_files_are_read_or_rejected(data: bytes, message: str, invoke: Invo
     Path("h.gz").write_bytes(data)
     result = invoke("check", "h.gz", "--model", "bank")
     assert message in result.output
-    assert result.exit_code == (0 if message in ("VALID", "\n2 operations\n") else 2)
+    assert result.exit_code == (0 if message in ("VALID", "tested     2 operations\n") else 2)
 
 
 def test_the_expanded_size_is_limited(invoke: Invoke, monkeypatch: pytest.MonkeyPatch) -> None:

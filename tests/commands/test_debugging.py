@@ -44,7 +44,7 @@ def crashed(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, str]:
     result = splitbrain(
         "run", "echo", *settings.split(), "--seed", 1, "--results-dir", directory,
         "--option", f"program=python3 {directory}/node.py", "--option", "recovery-seconds=0.1",
-        "--option", "sim-stalls=none",
+        "--option", "sim-stalls=none", "--verbose",
     )  # fmt: skip
     assert result.exit_code == 1, result.output
     return (directory / "latest").resolve(), result.stdout
@@ -57,9 +57,9 @@ def time_of(line: str, run: Path) -> str:
 
 def test_crash_shows_its_traceback_and_names_the_merged_log(crashed: tuple[Path, str]) -> None:
     run, output = crashed
-    assert f"traceback  logged at {time_of('ZeroDivisionError', run)} s" in output
+    assert f"traceback: logged at {time_of('ZeroDivisionError', run)} s" in output
     assert re.search(r" node.py:15 in <module>: reply\(.*\n +ZeroDivisionError", output)
-    assert f"logs    {run}/merged.log" in output
+    assert f"the logs of all nodes: {run}/merged.log" in output
     assert "node.py:15 in &lt;module&gt;" in (run / "report.html").read_text()
 
 

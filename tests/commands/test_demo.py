@@ -70,7 +70,7 @@ def test_demo_has_the_expected_verdicts_on_real_processes(invoke: Callable[..., 
     result = invoke("demo", "--seconds", 10)
     assert result.exit_code == 0, result.output
     valid, _ = result.stdout.split("\nINVALID: ")
-    faults = valid.partition("  faults ")[2]
+    faults = valid.partition("  tested ")[2].splitlines()[0]
     assert all(name in faults for name in ("partition", "kill", "clock")), valid
 
 
@@ -84,7 +84,7 @@ def test_command_prints_both_reports(
     )
     result = invoke("demo")
     assert result.exit_code == 1
-    assert result.stdout.count("report  store/register/") == 2
+    assert result.stdout.count("report     store/register/") == 2
     assert "expected invalid, got valid" in result.stdout
 
 

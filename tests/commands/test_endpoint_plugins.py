@@ -91,7 +91,7 @@ def test_transaction_client_needs_only_the_whole_method_and_the_server_version_i
     result = invoke(*command.split(), "--time-limit", 1)
     assert result.exit_code == 0, result.output
     assert "AttributeError" not in result.output
-    assert "\nserver  Shop <b>1.2</b>\n" in result.output
+    assert " operations on Shop <b>1.2</b>, with" in result.output
     run = tmp_path / "store" / "latest"
     assert json.loads((run / "result.json").read_text())["server"] == "Shop <b>1.2</b>"
     assert "Shop &lt;b&gt;1.2" in (run / "report.html").read_text()

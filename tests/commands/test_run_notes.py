@@ -67,11 +67,10 @@ def test_bug_for_a_system_without_seeded_bugs_points_to_options(invoke: Invoke) 
     assert "use --option NAME=VALUE" in result.stderr
 
 
-def test_overlap_of_faults_has_its_own_label(invoke: Invoke) -> None:
+def test_verbose_verdict_states_the_overlap_of_faults(invoke: Invoke) -> None:
     args = (
         "--on sim --nemesis partition,kill,pause --nemesis-interval 1 --time-limit 8 --seed 1"
     )
-    stdout = invoke("run", "register", *args.split()).stdout
-    line = r"^overlap two or more faults were active at the same time for \d+% of the test"
+    stdout = invoke("run", "register", *args.split(), "--verbose").stdout
+    line = r"^  tested +two or more faults were active at the same time for \d+% of the test"
     assert re.search(line, stdout, re.MULTILINE), stdout
-    assert not re.search("^faults", stdout, re.MULTILINE)

@@ -59,11 +59,12 @@ def test_list_shows_the_needs_of_a_plugins_sequence():
 def test_failure_is_explained_replayed_exported_and_shrunk(tmp_path):
     output = cli(
         "run register --on sim --nodes 3 --seed 1 --bug local-leader-read --option keys=2 "
-        "--sequence deposed-leader,blackout --option sequence-rounds=1 --option trigger-seconds=60",
+        "--sequence deposed-leader,blackout --option sequence-rounds=1 --option trigger-seconds=60 "
+        "--verbose",
         1,
     )
     report = (tmp_path / "store/latest/report.html").read_text()
-    for text in ("deposed-leader (play 1 of 2)", "(old leader)"):
+    for text in ("deposed-leader (number 1 of 2)", "(old leader)"):
         assert text in output
         assert text in report
     assert json.loads((tmp_path / "store/latest/result.json").read_text())["tried_faults"]
@@ -92,7 +93,7 @@ def test_sequence_that_does_not_count_is_reported_with_advice(tmp_path):
     text = " ".join(str(run).split())
     assert run.unknown
     assert "own-hopeless" in run.sentence
-    assert "played deposed-leader" in text
+    assert "fault sequences: deposed-leader" in text
     assert "remove it from --sequence" in text
     assert run.report.read_text().count("did not count") == 1
     assert "run longer" in str(run_trial({**given, "time_limit": 5}, store=tmp_path, seed=1))
@@ -133,13 +134,14 @@ def test_loss_is_attributed_to_the_first_play_with_a_fault_after_the_write():
     )
     result = next(iter(CHECKERS.values()))().check(history, {}, sb.Budget())
     text = verdict_text(result, history, sb.TestSpec(workload="set", sequences=tuple("abcd")))
-    assert text.evidence[-4:-1] == (
+    relation = "the first one with a fault after the data was last observed"
+    assert text.evidence[-6:-3] == (
         (
-            "sequence",
-            "b (play 2 of 4), the first one with a fault after the data was last observed",
+            "fault",
+            f"the fault sequence b (number 2 of 4), {relation}",
         ),
         ("14.000 s", "step of b"),
-        ("note", "1 later play (c) could also have lost the data"),
+        ("fault", "1 later sequence (c) could also have lost the data"),
     )
 
 

@@ -121,7 +121,7 @@ def test_failed_assertion_in_a_surviving_node_is_an_anomaly_with_strict_nodes(ru
 def test_plain_run_stays_valid_and_mentions_the_failure(run):
     plain = run("asserts", "--time-limit", 3)
     assert plain.exit_code == 0, plain.output
-    assert "note    node n2 logged a failure" in plain.output
+    assert "warning    node n2 logged a failure" in plain.output
 
 
 def test_line_that_the_plugin_expects_is_not_a_failure(run):

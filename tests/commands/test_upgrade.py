@@ -114,9 +114,8 @@ def test_upgrade_skips_a_dead_node_and_survives_a_kill(tool: Any) -> None:
     completed = run(tool, "tiny", *BOTH, "--faults", faults, "--time-limit", 3)
     assert completed.returncode == 0, completed.stdout + completed.stderr
     assert (versions_started(tool, "n1"), versions_started(tool, "n2")) == ("11", "122")
-    assert "2 kills and 1 upgrade\n" in completed.stdout
     server = "Tiny 1, with n2 upgraded to Tiny 2"
-    assert f"server  {server}\n" in completed.stdout
+    assert f" on {server}, with 2 kills and 1 upgrade (" in completed.stdout
     assert server in (tool.run_directory() / "report.html").read_text()
     assert tool.labelled() == []
 
@@ -159,7 +158,7 @@ def test_plugin_keeps_its_own_option_named_binaries(tool: Any) -> None:
     (tool.directory / "tiny.py").write_text(PLUGIN + 'OPTIONS = {"binaries": "Anything."}')
     path = f"{tool.directory}/v1:{tool.environment()['PATH']}"
     completed = run(tool, "tiny", "--option", "binaries=v2", "--time-limit", 0.5, PATH=path)
-    assert "server  Tiny 1\n" in completed.stdout, completed.stderr
+    assert " on Tiny 1, with" in completed.stdout, completed.stderr
 
 
 @pytest.mark.parametrize(

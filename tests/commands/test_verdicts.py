@@ -39,12 +39,17 @@ def test_valid_run_exits_with_0_and_writes_all_its_files(
 ) -> None:
     result = run(invoke, "--time-limit 4 --nemesis partition --nemesis-interval 1 --seed 3")
     assert result.exit_code == 0
-    first, sentence, *_, totals, server, run_line, report_line = result.stdout.splitlines()
-    assert server.startswith("server  minitikv ")
+    first, sentence, tested, *others, report_line = result.stdout.splitlines()
     assert "faults: partition, seed 3" in first
     assert sentence.startswith("VALID: ")
-    assert re.fullmatch(r"[\d,]+ operations \(.* seed 3\)", totals)
-    directory = tmp_path / run_line.split()[-1]
+    assert re.fullmatch(
+        r"  tested +[\d,]+ operations on minitikv \d.* partition.* seed 3\)", tested
+    )
+    untested = (
+        "other faults, such as crashes, pauses, power losses, clock faults and disk faults"
+    )
+    assert f"  untested   {untested}" in others
+    directory = (tmp_path / report_line.split()[-1]).parent
     assert (tmp_path / report_line.split()[-1]).read_text().startswith("<!doctype html>")
     assert (tmp_path / "store" / "latest").resolve() == directory
     for name in ("spec.json", "history.jsonl", "faults.jsonl", "events.jsonl", "result.json"):
@@ -68,21 +73,21 @@ def test_invalid_run_exits_with_1_and_prints_a_repeat_command(invoke: Invoke) ->
     args = (
         "--time-limit 5 --nemesis partition --nemesis-interval 1 --bug ack-on-append --seed 2"
     )
-    result = run(invoke, args)
+    result = run(invoke, f"{args} --verbose")
     assert result.exit_code == 1
     lines = result.stdout.splitlines()
     assert lines[1].startswith("INVALID: lost write on key ")
-    assert lines[-1].startswith("repeat  splitbrain run register ")
-    merged_log = Path(lines[-2].removeprefix("logs    "))
+    assert lines[-4].startswith("  next       to repeat it: splitbrain run register ")
+    merged_log = Path(lines[-1].partition("the logs of all nodes: ")[2])
     first_line = merged_log.read_text().splitlines()[0]
     assert first_line in (merged_log.parent / "report.html").read_text()
-    repeated = invoke(*lines[-1].split()[2:], "--json")
+    repeated = invoke(*lines[-4].partition(": splitbrain ")[2].split(), "--json")
     assert (repeated.exit_code, repeated.stderr) == (1, "")
     row = json.loads(repeated.stdout)
     assert set(row) >= KEYS
     assert row["summary"] == lines[1], "the same seed gives the same anomaly"
     assert row["details"] == lines[2 : 2 + len(row["details"])]
-    assert f" {row['ops']:,} operations " in row["details"][-1]
+    assert f"\n  tested     {row['ops']:,} operations " in "\n".join(row["details"])
     assert (row["verdict"], row["seed"], row["ops"] > 300) == ("invalid", 2, True)
     assert {"kind", "explanation", "ops"} <= set(row["anomalies"][0])
     assert row["faults"]["partition"]["effective"] >= 1

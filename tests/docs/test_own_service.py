@@ -30,8 +30,8 @@ GUIDE = (ROOT / "docs" / "guides" / "where-nodes-run.md").read_text()
 VALID, INVALID = re.findall(r"```console\n\$ splitbrain (.*?)\n(.*?)```", PAGE, flags=re.DOTALL)
 STALE_READ = r"INVALID: (stale read|lost write) on key \d+\n(.*\n)*.* s  process \d+ .*read"
 FIGURES = re.compile(r"\d[\dT,.]*")
-SATURATION_NOTE = re.compile(r"  note +the client process was saturated.*\n {11}.*\n")
-FAULT_LINES = re.compile(r"^ *(faults|overlap|\d+ indeterminate) .*\n", re.MULTILINE)
+SATURATION_NOTE = re.compile(r"  warning +splitbrain's own process lagged.*\n")
+FAULT_LINES = re.compile(r"^ *\d+ indeterminate .*\n|, with \d[^(]*", re.MULTILINE)
 
 
 def execute(directory: Path, command: str) -> subprocess.CompletedProcess[str]:

@@ -166,4 +166,5 @@ def test_a_client_that_blocks_the_loop_is_noted_in_the_history_and_the_verdict(
     assert isinstance(saturation_of(history), Saturation)
     text = str(verdict_text(Result(verdict=VALID, summary="no anomaly"), history))
     assert text.startswith("VALID")
-    assert "the client process was saturated" in text
+    assert "splitbrain's own process lagged" in text
+    assert "lagged" not in str(verdict_text(Result(verdict="invalid", summary="lost"), history))

@@ -44,7 +44,11 @@ def test_explanation_of_a_plugin_is_printed_unchanged_and_causes_no_hint() -> No
     text = verdict_text(result)
     assert result.summary == MISLEADING
     assert text.headline == "lost job on key 3"
-    assert text.evidence == (("details", MISLEADING), ("kinds", "lost job: 1"))
+    assert text.evidence == (
+        ("detail", MISLEADING),
+        ("found", "1 anomaly"),
+        ("", "lost job: 1"),
+    )
 
 
 def test_steps_of_a_plugin_are_printed_unchanged() -> None:
@@ -91,10 +95,11 @@ def test_custom_kind_describes_itself() -> None:
     text = verdict_text(invalid(anomaly))
     assert text.headline == "double charge on order 7"
     assert text.evidence == (
-        ("details", "first payment"),
+        ("detail", "first payment"),
         ("", "second payment"),
-        ("kinds", "double charge: 1"),
-        ("hint", "send an idempotency key"),
+        ("found", "1 anomaly"),
+        ("", "double charge: 1"),
+        ("next", "send an idempotency key"),
     )
     advice = advice_on(anomaly, "orders")
     assert advice is not None

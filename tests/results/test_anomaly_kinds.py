@@ -145,7 +145,7 @@ def test_a_total_without_kinds_is_not_attributed_to_any_kind() -> None:
     stored = invalid(found("lost-write", 1), found("stale-read", 2), stats={"anomalies": 30})
     text = verdict_text(stored)
     assert "28 more, which a checker counted but did not classify" in str(text)
-    assert text.totals == "30 anomalies"
+    assert ("found", "30 anomalies") in text.evidence
 
 
 @pytest.mark.parametrize(

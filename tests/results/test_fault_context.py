@@ -75,7 +75,7 @@ def test_the_verdict_names_scheduled_faults_after_the_time_limit(time_limit):
     )  # fmt: skip
     assert result.valid, str(result)
     line = "1 of 2 scheduled faults, because the main phase ended first (--time-limit 3): kill at 6 s"
-    assert line in str(result) if time_limit == 3 else "skipped" not in str(result)
+    assert line in str(result) if time_limit == 3 else "scheduled fault" not in str(result)
 
 
 def test_a_run_without_faults_does_not_mention_a_heal():

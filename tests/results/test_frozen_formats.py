@@ -10,6 +10,7 @@ from splitbrain.checkers.runs.plays import with_particulars, without_particulars
 from splitbrain.results.drill.record import SkipCause, skip_cause, why_text
 from splitbrain.results.hunt_text import BROKE_ONCE, undecided_text
 from splitbrain.results.text import split_details, with_verdict, without_verdict
+from splitbrain.results.verdict_layout import Entry
 from splitbrain.results.verdict_text.lines import VerdictText
 from splitbrain.substrates.kubernetes.exits import describe_code
 from splitbrain.substrates.tools.child import describe_exit
@@ -35,10 +36,11 @@ def test_the_reason_of_a_crash_keeps_its_form():
 
 def test_the_stored_lines_of_a_verdict_are_split_into_labels_and_texts():
     evidence = (("3.070 s", "process 6 wrote  103"), ("", "and: 104"), ("fault", "kill"))
-    text = VerdictText(
-        verdict="invalid", headline="lost", evidence=evidence, totals="1 anomaly"
-    )
-    assert split_details(text.details) == (list(evidence), "1 anomaly")
+    entries = tuple(Entry(label, text) for label, text in evidence)
+    text = VerdictText(verdict="invalid", headline="lost", entries=entries)
+    assert split_details(text.details) == (list(evidence), "")
+    earlier = ["  3.070 s  process 6 wrote  103", "           and: 104", "  fault    kill"]
+    assert split_details([*earlier, "1 anomaly"]) == (list(evidence), "1 anomaly")
 
 
 def test_a_log_is_split_at_the_last_start():

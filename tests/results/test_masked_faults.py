@@ -1,7 +1,7 @@
 """A valid verdict counts only the faults that had an effect."""
 
 from splitbrain.results.bands import Application
-from splitbrain.results.verdict_text.injected import injected_lines
+from splitbrain.results.verdict_text import tested
 
 
 def fault(name, **proof):
@@ -16,8 +16,7 @@ def test_masked_faults_are_counted_separately():
         fault("partition", masked="kill"),
         fault("kill", masked="idleness"),
     ]
-    text = (
-        "1 kill and 1 pause; not counting 1 partition and 1 pause, because another fault "
-        "masked them"
-    )
-    assert injected_lines(faults) == [("faults", text)]
+    assert [line.text for line in tested.tested_lines((), None, "", faults)] == [
+        "with 1 kill and 1 pause",
+        "not counting 1 partition and 1 pause, because another fault masked them",
+    ]

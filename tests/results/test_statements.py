@@ -43,7 +43,7 @@ def scrambled(value: Any, is_text: bool = False) -> Any:
 def assert_independent_of_wording(result: sb.Result) -> None:
     def outline(each: sb.Result) -> object:
         text = verdict_text(each, spec=SPEC)
-        return [label for label, _ in text.evidence], advice_for(each, SPEC), text.totals
+        return [label for label, _ in text.evidence], advice_for(each, SPEC)
 
     reworded = msgspec.convert(scrambled(msgspec.to_builtins(result)), sb.Result)
     assert reworded.summary != result.summary
@@ -127,7 +127,7 @@ def test_exhausted_resource_is_never_guessed() -> None:
     assert "time" not in str(verdict_text(result))
     declared = verdict_text(replace(result, statement=sb.Statement(exhausted="memory")))
     assert declared.headline == "the checker ran out of memory"
-    assert declared.evidence[0] == ("details", summary)
+    assert declared.evidence[0] == ("detail", summary)
 
 
 def test_plugin_declares_its_headline_notes_and_advice() -> None:
@@ -139,11 +139,11 @@ def test_plugin_declares_its_headline_notes_and_advice() -> None:
     assert result.summary == "too few; 3 of 9"
     assert str(verdict_text(result)).splitlines() == [
         "UNKNOWN: too few",
-        "  reason   sparse",
-        "  details  3 of 9",
-        "  samples  3 on n1",
-        "           0 on n2",
-        "  advice   wait",
+        "  detail     reason: sparse",
+        "             3 of 9",
+        "  samples    3 on n1",
+        "             0 on n2",
+        "  next       wait",
     ]
 
 
@@ -198,7 +198,7 @@ def invalid(anomaly: sb.Anomaly) -> sb.Result:
 def test_repeated_spaces_in_a_value_are_kept() -> None:
     lines = ('wrote "a  b"', 'read "a   b"')
     text = verdict_text(invalid(sb.Anomaly(kind="odd", explanation="-", detail_lines=lines)))
-    assert split_details(text.details)[0][:2] == [("details", lines[0]), ("", lines[1])]
+    assert split_details(text.details)[0][:2] == [("detail", lines[0]), ("", lines[1])]
 
 
 def test_different_values_never_look_alike() -> None:
@@ -230,7 +230,11 @@ def test_own_fields_of_an_anomaly_are_stored_but_not_interpreted() -> None:
     assert not result_problems(result, sb.History())
     assert b'"forbidden_by":7' in stored
     for each in (result, read_result(stored)):
-        assert verdict_text(each).evidence == (("because", "it broke"), ("kinds", "odd: 1"))
+        assert verdict_text(each).evidence == (
+            ("detail", "it broke"),
+            ("found", "1 anomaly"),
+            ("", "odd: 1"),
+        )
 
 
 @pytest.mark.parametrize("own", [None, sb.Statement(details=("the list ended",))])

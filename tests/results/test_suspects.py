@@ -89,7 +89,7 @@ def with_wrong_reads(
 def test_a_node_that_returned_all_wrong_results_is_named():
     text = with_wrong_reads(["n2"] * 6).text()
     assert named(text) == ("n2", "wrong-results")
-    assert dict(text.evidence)["node"].startswith("n2 returned the wrong results")
+    assert dict(text.evidence)["detail"].startswith("n2 returned the wrong results")
     assert text.suspect.faults == ()
 
 
@@ -177,7 +177,10 @@ def test_a_failed_restart_follows_the_fault_that_stopped_the_node(has_served):
     text = run.text(spec=replace(SPEC, sequences=("power", "pause")))
     assert named(text) == ("n2", "crash")
     assert [each.fault for each in text.suspect.faults] == ([] if has_served else ["power"])
-    assert faults_of(text) == ["n1 was paused" if has_served else "n2 was powered"]
+    assert faults_of(text) == [
+        "n1 was paused" if has_served else "n2 was powered",
+        "the fault sequence",
+    ]
     assert text.sequence == ("pause" if has_served else "power")
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from splitbrain.results import text
+from splitbrain.results.verdict_layout import Entry
 from splitbrain.results.verdict_text import VerdictText
 
 
@@ -28,8 +29,10 @@ def test_details_split_back_into_the_evidence_they_were_made_from() -> None:
         ("", "e f"),
         ("fault", "g"),
     ]
-    verdict = VerdictText(verdict="invalid", headline="h", evidence=tuple(evidence), totals="t")
-    assert text.split_details(verdict.details) == (evidence, "t")
+    verdict = VerdictText(
+        verdict="invalid", headline="h", entries=tuple(Entry(*line) for line in evidence)
+    )
+    assert text.split_details((*verdict.details, "t")) == (evidence, "t")
     assert text.split_details(()) == ([], "")
 
 

@@ -1,4 +1,4 @@
-"""The text of a verdict: its headline, evidence and totals."""
+"""The text of a verdict: its headline and its lines."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def lines_labeled(text: VerdictText, label: str) -> list[str]:
 def before_kinds(text: VerdictText) -> tuple[tuple[str, str], ...]:
     """Return the evidence of the leading anomaly, which ends where the list of kinds begins."""
     labels = [label for label, _ in text.evidence]
-    return text.evidence[: labels.index("kinds")]
+    return text.evidence[: labels.index("found")]
 
 
 def assert_well_formed(text: VerdictText, history: Any = ()) -> None:
@@ -136,27 +136,31 @@ def with_partition_tried(result: Result, clean: bool, until_s: float = 4.136) ->
     return with_tried_faults(result, (fault,))
 
 
-def test_invalid_verdict_has_a_headline_evidence_and_totals() -> None:
+def test_invalid_verdict_has_a_headline_evidence_and_counts() -> None:
     result, history = lost_write()
     assert str(verdict_text(result, history, SPEC)).splitlines() == [
         "INVALID: lost write on key 5",
-        "  3.070 s  process 6 wrote 103, and the write was acknowledged",
-        "  4.136 s  process 0 read 85; no read ever returned 103",
-        f"  fault    {PARTITIONED}",
-        "  kinds    lost write: 1; the write was acknowledged",
-        "1 anomaly in 3 operations (4.1 s run, seed 1)",
+        "  3.070 s    process 6 wrote 103, and the write was acknowledged",
+        "  4.136 s    process 0 read 85; no read ever returned 103",
+        f"  fault      {PARTITIONED}",
+        "  found      1 anomaly",
+        "             lost write: 1; the write was acknowledged",
+        "  tested     3 operations on minitikv, with 1 partition (4.1 s, seed 1)",
     ]
     assert verdict_sentence(result, history, SPEC) == "INVALID: lost write on key 5"
 
 
-def test_history_file_has_no_duration_in_its_totals() -> None:
-    assert verdict_text(*lost_write()).totals == "1 anomaly in 3 operations"
+def test_history_file_has_no_duration_and_states_its_assumptions() -> None:
+    assert verdict_text(*lost_write()).evidence[-2:] == (
+        ("tested", "3 operations, with 1 partition"),
+        ("assumed", "each key follows the register model and starts as nil"),
+    )
 
 
 def test_evidence_does_not_need_the_history() -> None:
     text = verdict_text(lost_write()[0])
-    assert [label for label, _ in text.evidence] == ["3.070 s", "4.136 s", "kinds"]
-    assert text.totals == "1 anomaly"
+    assert [label for label, _ in before_kinds(text)] == ["3.070 s", "4.136 s"]
+    assert lines_labeled(text, "found") == ["1 anomaly"]
 
 
 @pytest.mark.parametrize(
@@ -288,7 +292,7 @@ def test_crash_is_listed_with_the_anomaly_that_it_may_have_caused() -> None:
     assert merged.evidence == merged.anomalies
     assert merged.summary == result.summary
     text = verdict_text(merged, history, SPEC)
-    assert before_kinds(text)[2:] == (("fault", PARTITIONED), ("crash", crash.explanation))
+    assert before_kinds(text)[2:] == (("fault", PARTITIONED), ("detail", crash.explanation))
     assert verdict_sentence(invalid(crash)) == "INVALID: node n1 crashed"
 
 
@@ -315,17 +319,16 @@ def test_first_anomaly_is_shown_and_all_are_counted(culprit: Any, fault: str) ->
         kind="early-problem", explanation="first", ops=(2, 3, 4, 5, 10, 11), picture=picture
     )
     checkers = {"a": invalid(late, stats={"anomalies": 70}), "b": invalid(first)}
-    assert verdict_text(invalid(late, first, checkers=checkers), history, SPEC) == VerdictText(
-        verdict="invalid",
-        headline="early problem",
-        evidence=(
-            ("details", "first"),
-            ("fault", fault),
-            ("kinds", "early problem: 1"),
-            ("", "late problem: 1"),
-            ("", "69 more, which a checker counted but did not classify"),
-        ),
-        totals="71 anomalies in 4 operations (10.0 s run, seed 1)",
+    text = verdict_text(invalid(late, first, checkers=checkers), history, SPEC)
+    assert text.headline == "early problem"
+    assert text.evidence == (
+        ("detail", "first"),
+        ("fault", fault),
+        ("found", "71 anomalies"),
+        ("", "early problem: 1"),
+        ("", "late problem: 1"),
+        ("", "69 more, which a checker counted but did not classify"),
+        ("tested", "4 operations on minitikv, with 1 kill and 1 pause (10.0 s, seed 1)"),
     )
 
 
@@ -345,13 +348,13 @@ def test_labels_are_all_times_or_all_event_numbers(
     steps = (because("no order fits"), Step(8, times[1], "second"), Step(3, times[0], "first"))
     text = verdict_text(invalid(Anomaly(kind="stale-read", explanation="unused", steps=steps)))
     assert before_kinds(text) == tuple(
-        zip([*labels, "because"], ["first", "second", "no order fits"], strict=True)
+        zip([*labels, "detail"], ["first", "second", "no order fits"], strict=True)
     )
 
 
 def test_history_whose_clock_stands_still_gets_event_numbers() -> None:
     text = check("write 1, write 2, read 1", step_s=0)
-    assert [label for label, _ in text.evidence] == ["event 3", "event 5", "kinds"]
+    assert [label for label, _ in before_kinds(text)] == ["event 3", "event 5"]
 
 
 def test_long_evidence_keeps_its_beginning_and_end() -> None:
@@ -361,7 +364,7 @@ def test_long_evidence_keeps_its_beginning_and_end() -> None:
         "step 0", "step 1", "step 2", "... 33 more lines ...",
         "step 36", "step 37", "step 38", "step 39",
     ]  # fmt: skip
-    assert text.details[0] == "   0.000 s  step 0"
+    assert text.details[0] == "   0.000 s   step 0"
 
 
 def test_old_anomaly_without_steps_shows_its_explanation() -> None:
@@ -369,10 +372,10 @@ def test_old_anomaly_without_steps_shows_its_explanation() -> None:
     anomaly = Anomaly(kind="lost-write", key="k", explanation=explanation)
     assert str(verdict_text(as_old(invalid(anomaly, anomaly)))).splitlines() == [
         "INVALID: lost write on key k",
-        '  details  a read returned "a. b"',
-        "           the write of 5 was lost",
-        "  kinds    lost write: 1; the write was acknowledged",
-        "1 anomaly",
+        '  detail     a read returned "a. b"',
+        "             the write of 5 was lost",
+        "  found      1 anomaly",
+        "             lost write: 1; the write was acknowledged",
     ]
 
 
@@ -398,21 +401,22 @@ def test_other_keys_and_undecided_keys_are_named_for_a_file() -> None:
         result = as_old(invalid(*anomalies[:count], undecided=undecided, stats=stats))
         text = verdict_text(result)
         assert verdict_text(merge({"linearizable": result})) == text
-        return *(
-            line for line in text.evidence[1:] if line[0] not in ("kinds", "")
-        ), text.totals
+        return tuple(line for line in text.evidence[1:] if line[0])
 
-    ten = "anomalies on keys 1, 2, 3, 4, 5, 6, 7, 8, 9, 10"
-    assert details(1) == ("1 anomaly",)
-    assert details(2) == (("also", "anomalies on key 1"), "2 anomalies on 2 keys")
-    assert details(14) == (("also", f"{ten} and 3 more"), "14 anomalies on 14 keys")
+    ten = "further anomalies on keys 1, 2, 3, 4, 5, 6, 7, 8, 9, 10"
+    assert details(1) == (("found", "1 anomaly"),)
+    assert details(2) == (
+        ("found", "2 anomalies on 2 keys"),
+        ("found", "further anomalies on key 1"),
+    )
+    assert details(14) == (("found", "14 anomalies on 14 keys"), ("found", f"{ten} and 3 more"))
     assert details(14, anomalies=1000) == (
-        ("also", f"{ten} and others"),
-        "1,000 anomalies on at least 14 keys",
+        ("found", "1,000 anomalies on at least 14 keys"),
+        ("found", f"{ten} and others"),
     )
     assert details(1, 'key "b: c": time', "key 7: event 3: no") == (
-        ("undecided", 'key "b: c" and key 7'),
-        "1 anomaly",
+        ("found", "1 anomaly"),
+        ("unchecked", 'the check was inconclusive for key "b: c" and key 7'),
     )
 
 
@@ -420,12 +424,12 @@ def test_hint_in_an_old_summary_gets_its_own_line() -> None:
     result, history = lost_write()
     hint = "if the values are [key value] pairs, use --independent"
     text = verdict_text(as_old(replace(result, summary=f"{result.summary}; {hint}")), history)
-    assert text.evidence[-1] == ("hint", hint)
+    assert text.evidence[-1] == ("next", hint)
     merged = merge({"linearizable": result})
     merged = replace(merged, summary=f"{merged.summary}. The clocks may be wrong")
     assert "The clocks may be wrong" in " ".join(str(verdict_text(merged, history)).split())
     assert verdict_text(as_old(merged), history).evidence[-1] == (
-        "hint",
+        "next",
         "the clocks may be wrong",
     )
 
@@ -450,10 +454,9 @@ def test_cycle_is_short_and_includes_the_edge_that_closes_it(
     name = "write skew" if length == 2 else "anti-dependency cycle"
     assert text.headline.startswith(f"{name} (G2-item)")
     assert re.search(rf"T{length}\b.*\bT1\b", str(text))
-    assert lines_labeled(text, "level") == [
-        "the strong-serializable level forbids this anomaly"
-    ]
-    assert len(text.evidence) <= 12
+    level = "the strong-serializable level forbids this anomaly"
+    assert before_kinds(text)[-1] == ("detail", level)
+    assert len(before_kinds(text)) <= 11
 
 
 # --- valid and unknown verdicts -------------------------------------------------------------------
@@ -462,16 +465,19 @@ def test_cycle_is_short_and_includes_the_edge_that_closes_it(
 def test_valid_verdict_lists_its_assumptions() -> None:
     assert str(check("write? 1, read 1")).splitlines() == [
         "VALID: the history is linearizable",
-        "  checked  1 indeterminate operation must have taken effect",
-        "  assumed  the object follows the cas-register model and starts as nil",
-        "2 operations",
+        "  tested     2 operations",
+        "  checked    1 indeterminate operation must have taken effect",
+        "  assumed    the object follows the cas-register model and starts as nil",
     ]
 
 
 def test_old_summary_does_not_add_a_second_count() -> None:
     history = scripted("write 1, read! 1")
     old = as_old(Result(verdict="valid", summary="linearizable: 1 operations on 1 key"))
-    assert str(verdict_text(old, history)) == "VALID: the history is linearizable\n2 operations"
+    assert (
+        str(verdict_text(old, history))
+        == "VALID: the history is linearizable\n  tested     2 operations"
+    )
     summary = "the run was interrupted; no anomaly in 2 operations"
     unfinished = Result(verdict="unknown", reason="unfinished", summary=summary)
     assert_well_formed(verdict_text(as_old(unfinished), history, SPEC), history)
@@ -492,7 +498,8 @@ def test_valid_verdict_lists_only_faults_that_took_effect() -> None:
     )
     text = verdict_text(Result(verdict="valid", summary="fine"), history)
     assert text.evidence == (
-        ("faults", "1 kill; not counting 1 pause, because another fault masked it"),
+        ("tested", "0 operations, with 1 kill"),
+        ("tested", "not counting 1 pause, because another fault masked it"),
     )
 
 
@@ -525,7 +532,8 @@ def test_every_unknown_reason_has_advice(reason: str, spec: TestSpec | None) -> 
     result = Result(verdict="unknown", summary="", reason=reason)
     text = verdict_text(result, (), spec)
     assert_well_formed(text)
-    assert text.evidence == (("advice", advice_for(result, spec)),)
+    tested = (("tested", "minitikv (seed 1)"),) if spec else ()
+    assert text.evidence == (*tested, ("next", advice_for(result, spec)))
 
 
 def test_budget_advice_names_the_flag_that_applies() -> None:
@@ -667,9 +675,9 @@ def test_verdicts_of_seeded_bugs_are_well_formed(
     assert run.result is not None
     text = verdict_text(run.result, run.history, run.spec, run.faults)
     assert_well_formed(text, run.history)
-    assert text.totals.endswith(
-        f"{run.operations:,} operations ({run.seconds:.1f} s run, seed 1)"
-    )
+    assert lines_labeled(text, "tested") == [
+        f"{run.operations:,} operations on minitikv, without faults ({run.seconds:.1f} s, seed 1)"
+    ]
 
 
 @pytest.mark.parametrize("verdict", ["valid", "invalid", "unknown"])
@@ -684,7 +692,7 @@ def test_verdicts_of_a_recorded_run_are_well_formed(
     assert len(text.sentence.split()) <= 15
     if verdict == "valid":
         assert_well_formed(text, data.history)
-        assert lines_labeled(text, "faults")
+        assert re.search(r", with \d+ ", lines_labeled(text, "tested")[0])
 
 
 # --- descriptions ---------------------------------------------------------------------------------

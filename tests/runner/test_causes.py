@@ -46,7 +46,7 @@ def run(spec: TestSpec, store: Path) -> RunResult:
 def test_only_the_necessary_fault_is_a_cause(tmp_path: Path) -> None:
     """The isolated leader acknowledges unreplicated writes. A small delay elsewhere is irrelevant."""
     finished = run(SPEC, tmp_path)
-    faults = r"\n  cause    n\d was partitioned from the other nodes .*leader\n  fault    .* delayed "
+    faults = r"\n  cause +n\d was partitioned from the other nodes .*leader\n  fault +.* delayed "
     assert re.search(faults, str(finished)), str(finished)
     assert finished.sentence.startswith("INVALID: lost write on key ")
     page = finished.report.read_text()
@@ -71,7 +71,7 @@ def test_zero_time_limit_skips_the_search_but_keeps_the_verdict(
     finished = run(replace(SPEC, options=options), tmp_path)
     assert finished.verdict == "invalid"
     assert re.search(
-        r"\n  fault    .* delayed .*\n  fault    n\d was partitioned from", str(finished)
+        r"\n  fault      .* delayed .*\n  fault      n\d was partitioned from", str(finished)
     )
 
 

@@ -59,7 +59,7 @@ def test_postgres_run_check_and_report_do_not_import_minitikv(tmp_path: Path) ->
         "--seed 1 --option isolation=serializable --option synchronous-commit=on",
         tmp_path,
     )
-    assert "server  PostgreSQL" in output
+    assert " operations on PostgreSQL" in output
     assert "start-" in (tmp_path / "store/latest/faults.jsonl").read_text()
     assert unwanted == []
     for command in ("check store/latest", "report store/latest"):

@@ -25,7 +25,8 @@ class Note(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Lines that a checker adds to the verdict, even if another checker decides it.
 
     Attributes:
-        label: the word in front of the first line, such as ``hint``.
+        label: the word in front of the first line, such as ``warning``.  The labels that bundled
+            checkers store, such as ``hint`` and ``skipped``, are printed as a verdict's usual labels.
         lines: the text of each line.
         verdicts: the combined verdicts that print the note.  By default, all do.
         is_footnote: whether the note follows the assumptions and the advice.

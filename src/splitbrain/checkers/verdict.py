@@ -50,7 +50,7 @@ class Step(_StepKeywords, frozen=True):
 
     Attributes:
         op: the index of the event that the line describes, or -1 if the line states a conclusion
-            instead.  Conclusions are printed last, with the label ``because``.
+            instead.  Conclusions are printed last, with the label ``detail``.
         time_ns: the time of that event.  It is negative if the history has no times.
         text: what happened.  It contains no time, because the time is printed in front of it.
         process_phrase: the start of ``text`` that names the event's process, such as ``process 6``.
@@ -87,7 +87,7 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         cycle_name: the common name of a dependency cycle, such as ``write skew``.
         forbidden_by: the consistency level that forbids the anomaly, if weaker ones may allow it.
         detail_lines: the evidence of an anomaly that has no steps.
-        hint_lines: what the user can do about the anomaly.  Each has the label ``hint``.
+        hint_lines: what the user can do about the anomaly.  Each has the label ``next``.
         crash_signature: the error of a ``node-crash``.  A hunt groups the crashes whose signatures
             differ only in numbers.  By default, it compares their whole explanations.
     """

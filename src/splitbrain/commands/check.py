@@ -13,7 +13,7 @@ import click
 import msgspec
 
 from splitbrain.checkers.budget import rare_garbage_collection
-from splitbrain.checkers.verdict import VALID
+from splitbrain.checkers.verdict import UNKNOWN, VALID
 from splitbrain.commands import completers
 from splitbrain.commands.field_flag import FIELD
 from splitbrain.commands.flags import (
@@ -24,6 +24,7 @@ from splitbrain.commands.flags import (
     LOAD,
     POSITIVE,
     SECONDS,
+    VERBOSE,
     Duration,
     RenamedOption,
     reject_overwrite,
@@ -39,6 +40,7 @@ from splitbrain.commands.output import (
 )
 from splitbrain.env.platforms import ALL_PLATFORMS
 from splitbrain.errors import HostError, RequestError
+from splitbrain.results.verdict_layout import Entry, Form, Label
 from splitbrain.runner.checking.options import (
     CheckOptions,
     Guarantee,
@@ -71,7 +73,7 @@ TALLY_ABOVE = 10
         ),
         "Input": ("--format", "--independent", "--field"),
         "Search": ("--engine", "--order", "--budget-seconds", "--budget-mb"),
-        "Output": ("--witness", "--report", "--json"),
+        "Output": ("--witness", "--report", "--verbose", "--json"),
     },
     exit_codes=VERDICT_EXIT_CODES,
     examples=(
@@ -226,11 +228,13 @@ TALLY_ABOVE = 10
     "--report", type=FILE, help="Write an HTML report to this file. Default: no report."
 )
 @LOAD
+@VERBOSE
 @JSON
 @rare_garbage_collection()  # also covers importing the checkers
 def command(
     paths: tuple[Path, ...],
     as_json: bool,
+    verbose: bool,
     load: tuple[str, ...],
     initial: str | None,
     **arguments: Any,
@@ -255,7 +259,13 @@ def command(
     if initial is not None:
         value = _json_value(initial)
         options = msgspec.structs.replace(options, initial=value, initial_is_nil=value is None)
-    request = Request(options=options, load=load, as_json=as_json, is_batch=len(paths) > 1)
+    request = Request(
+        options=options,
+        load=load,
+        as_json=as_json,
+        is_batch=len(paths) > 1,
+        form=Form.of(verbose=verbose),
+    )
     reports = []
     for path_report in _reports(paths, request, start_s):
         reports.append(path_report)
@@ -299,6 +309,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     load: tuple[str, ...]
     as_json: bool
     is_batch: bool = False
+    form: Form = Form.BRIEF
 
 
 class PathReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -335,21 +346,18 @@ def _report(request: Request, path: Path, start_s: float | None) -> PathReport:
 
     checked = check_path(path, request.options, _catalog(request.load), began=start_s)
     lines = [] if request.as_json else [f"{checked.path}: {checked.sentence}"]
-    notes = checked.notes
+    notes: Sequence[str] = checked.notes
     is_valid = checked.result.verdict == VALID
-    is_brief = request.is_batch and is_valid and "unused_fields" not in checked.result.stats
-    if lines and not is_brief:
-        lines += checked.details
-        if is_valid:  # the details already list the assumptions
-            from splitbrain.runner.checking.check import assumptions_note
-
-            listed = (*checked.result.assumed, assumptions_note(checked.result))
-            notes = tuple(note for note in notes if note not in listed)
+    has_unused_fields = "unused_fields" in checked.result.stats
+    is_one_line = request.is_batch and request.form is Form.BRIEF and not has_unused_fields
+    if lines and not (is_valid and is_one_line):
+        lines += _details(checked, request)
+        notes = checked.further_notes
     elif lines:
         if skipped := unchecked(checked.result):
             # The last one is about the file, such as its failed cas operations.
             texts = dict.fromkeys((skipped[0], skipped[-1]))
-            lines[0] += f" (skipped: {visible('; '.join(texts))})"
+            lines[0] += f" (unchecked: {visible('; '.join(texts))})"
         if functions := checked.result.stats.get("never_succeeded"):
             lines[0] += f" (no {visible(shorten(' or '.join(functions), 80))} succeeded)"
     if request.options.witness and is_valid and not request.as_json:
@@ -366,6 +374,24 @@ def _report(request: Request, path: Path, start_s: float | None) -> PathReport:
         row=checked_row(checked) if request.as_json else {},
         footprint=checked.footprint,
     )
+
+
+def _details(checked: Checked, request: Request) -> Sequence[str]:
+    """Return the lines below the headline, with the report or the way to get one."""
+    from splitbrain.results.verdict_text import verdict_lines
+
+    if not checked.entries:
+        return checked.details
+    entries = list(checked.entries)
+    verdict = checked.result.verdict
+    has_advice = verdict == UNKNOWN and any(entry.label == Label.NEXT for entry in entries)
+    if request.options.report is not None:
+        entries.append(Entry(Label.REPORT, str(request.options.report)))
+    elif verdict != VALID and not has_advice:
+        action = "check this path alone with" if request.is_batch else "add"
+        text = f"to see the operations on a timeline, {action} --report report.html"
+        entries.append(Entry(Label.NEXT, text))
+    return verdict_lines(entries, request.form)
 
 
 def checked_row(checked: Checked) -> dict[str, Any]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 import sys
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NoReturn, TextIO
 
 import click
@@ -14,7 +14,8 @@ import msgspec
 from splitbrain.checkers.verdict import Result, worst
 from splitbrain.contracts.settings import size_text
 from splitbrain.errors import SplitbrainError, report_unexpected
-from splitbrain.results.text import plural, shorten, visible
+from splitbrain.results.text import plural, visible
+from splitbrain.results.verdict_layout import Entry, Form, Label
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -27,9 +28,6 @@ if TYPE_CHECKING:
     from splitbrain.runner.result import RunResult
 
 EXIT_USAGE, EXIT_CANNOT = 2, 4
-_EXCEPTION_MAX = 200
-_OVERLAP_MIN = 0.01
-"""Fault overlap is printed only if it covers at least this fraction of the test."""
 _LOG_INTERVAL_S = 10.0
 
 
@@ -64,62 +62,19 @@ def print_default_system_note(catalog: Catalog, system: str, *, err: bool) -> No
         click.echo(f"note    {note}", err=err)
 
 
-def print_finished(finished: RunResult) -> None:
-    """Print a run's verdict and paths. Unless it is valid, also print how to repeat it."""
-    from splitbrain.results.merged_log import merged_log_of
+def print_finished(
+    finished: RunResult,
+    form: Form = Form.BRIEF,
+    more: Sequence[Entry] = (),
+    *,
+    verbose_flag: str = "",
+) -> None:
+    """Print a run's verdict, as in ``printed_verdict``. Unless it is valid, add how to repeat it."""
+    from splitbrain.runner.printed_verdict import printed_verdict
 
-    click.echo(str(finished))
-    if finished.cause:
-        click.echo(f"cause   {finished.cause}")
-        click.echo("        this cause is likely, but others are possible")
-    if finished.similar:
-        click.echo(f"similar {finished.similar}")
-    earned = finished.result.checkers.get("earned")
-    stats = earned.stats if earned is not None else {}
-    if finished.overlap >= _OVERLAP_MIN and not finished.spec.sequences:
-        hidden = stats.get("hidden")
-        hidden_text = (
-            f"; other faults always prevented observing the effect of {' and '.join(hidden)}"
-            if hidden
-            else ""
-        )
-        click.echo(
-            f"overlap two or more faults were active at the same time for {finished.overlap:.0%} "
-            f"of the test{hidden_text}"
-        )
-    if stats.get("not_shown"):
-        click.echo(f"note    {_unproven_faults_text(stats['not_shown'])}")
-    crashes = finished.result.checkers.get("node-crash")
-    if crashes is not None and crashes.stats.get("logged"):
-        text = crashes.stats["logged"][0]
-        click.echo(f"note    {visible(shorten(text, _EXCEPTION_MAX))}")
-        click.echo("        to make this an anomaly, add --option strict-nodes=true")
-    if finished.exceptions:
-        first, *others = finished.exceptions
-        others_text = f", and {len(others)} more" if others else ""
-        click.echo(f"error   uncaught {visible(shorten(first, _EXCEPTION_MAX))}{others_text}")
-    if finished.server:
-        click.echo(f"server  {visible(shorten(finished.server, _EXCEPTION_MAX))}")
-    click.echo(f"run     {finished.directory}")
-    click.echo(f"report  {finished.report}")
-    if merged_log := merged_log_of(finished.directory):
-        click.echo(f"logs    {merged_log}")
-    if finished.verdict != "valid":
-        click.echo(f"repeat  {finished.repeat_command}")
-
-
-def _unproven_faults_text(reasons: Mapping[str, str]) -> str:
-    """List the faults that have no proof of effect, grouped by reason.
-
-    >>> reasons = {"kill": "never injected", "merge": "only one region", "pause": "never injected"}
-    >>> _unproven_faults_text(reasons)
-    'no proof of effect for kill, pause (never injected); merge (only one region)'
-    """
-    faults: dict[str, list[str]] = {}
-    for name, reason in reasons.items():
-        faults.setdefault(reason, []).append(name)
-    groups = (f"{', '.join(names)} ({reason})" for reason, names in faults.items())
-    return f"no proof of effect for {'; '.join(groups)}"
+    if not finished.valid and finished.repeat_command:
+        more = [*more, Entry(Label.NEXT, f"to repeat it: {finished.repeat_command}")]
+    click.echo(printed_verdict(finished, form, more, verbose_flag=verbose_flag))
 
 
 def verdict_counts(verdicts: Iterable[str]) -> str:

@@ -14,6 +14,7 @@ from splitbrain.commands.output import exit_with, print_finished, sweep_row
 from splitbrain.env.platforms import LINUX_AND_MACOS
 from splitbrain.errors import CannotError, RequestError
 from splitbrain.results.text import plural, visible
+from splitbrain.results.verdict_layout import Entry, Label
 
 
 @click.command(
@@ -72,8 +73,8 @@ def command(
     if as_json:
         click.echo(msgspec.json.encode(replayed.output))
     elif replayed.finished is not None:
-        print_finished(replayed.finished)
-        click.echo(f"before  {replayed.before}\nnow     {replayed.now}")
+        comparison = f"the stored run was {replayed.before}, and this replay is {replayed.now}"
+        print_finished(replayed.finished, more=[Entry(Label.DETAIL, comparison)])
     elif difference is None:
         more = f" ({replayed.partial})" if replayed.partial else ""
         extent = "except for the wording of messages" if replayed.reworded else "byte for byte"

@@ -13,7 +13,14 @@ import click
 import msgspec
 
 from splitbrain.commands import completers
-from splitbrain.commands.flags import EXISTING_NODES_FLAGS, JSON, LOAD, STORE, setting_option
+from splitbrain.commands.flags import (
+    EXISTING_NODES_FLAGS,
+    JSON,
+    LOAD,
+    STORE,
+    VERBOSE,
+    setting_option,
+)
 from splitbrain.commands.help import VERDICT_EXIT_CODES, Command
 from splitbrain.commands.kubernetes_context import confirmed_context
 from splitbrain.commands.output import (
@@ -30,6 +37,7 @@ from splitbrain.commands.output import (
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.env.platforms import LINUX_AND_MACOS
 from splitbrain.results.text import plural, visible
+from splitbrain.results.verdict_layout import Form
 
 if TYPE_CHECKING:
     from splitbrain.contracts.spec import TestSpec
@@ -70,7 +78,7 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
         ),
         "Checking": ("--level", "--check", "--stop-on-anomaly"),
         "Existing clusters and hosts": EXISTING_NODES_FLAGS,
-        "Output": ("--results-dir", "--json", "--dry-run"),
+        "Output": ("--results-dir", "--verbose", "--json", "--dry-run"),
     },
     exit_codes=VERDICT_EXIT_CODES,
     examples=(
@@ -99,9 +107,10 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
 )
 @STORE
 @LOAD
+@VERBOSE
 @JSON
 def command(
-    as_json: bool, store: Path, test_count: int, dry_run: bool, **settings: Any
+    as_json: bool, verbose: bool, store: Path, test_count: int, dry_run: bool, **settings: Any
 ) -> None:
     """Run a test and check its history.
 
@@ -164,7 +173,7 @@ def command(
         _print_dry_run(test, as_json=as_json)
         return
     with nullcontext() if test.spec.is_simulated else reporting_crashes(store):
-        _run_all(request, test, test_count, store, as_json=as_json)
+        _run_all(request, test, test_count, store, Form.of(verbose=verbose), as_json=as_json)
 
 
 def _stored_test(settings: dict[str, Any], *, err: bool) -> tuple[TestSpec, Catalog]:
@@ -254,7 +263,7 @@ def announce(spec: TestSpec, outside_model: Iterable[str], *, is_plugin: bool = 
 
 
 def _run_all(
-    request: Request, first_test: Test, count: int, store: Path, *, as_json: bool
+    request: Request, first_test: Test, count: int, store: Path, form: Form, *, as_json: bool
 ) -> NoReturn:
     """Run the test with ``count`` consecutive seeds. An error in one run does not stop the others."""
     from splitbrain.env.signals import Signals
@@ -284,7 +293,7 @@ def _run_all(
         codes.append(finished.exit_code)
         rows.append(run_row(finished))
         if not as_json:
-            print_finished(finished)
+            print_finished(finished, form, verbose_flag="--verbose")
         if finished.interrupted:
             break
     if as_json:

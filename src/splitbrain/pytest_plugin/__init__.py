@@ -30,6 +30,7 @@ import secrets
 import shlex
 from collections import Counter
 from collections.abc import Generator, Mapping
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -361,7 +362,9 @@ def splitbrain_verify(request: pytest.FixtureRequest, splitbrain_run: Runner) ->
     from splitbrain.pytest_plugin.verification import Verifier
 
     skips_unknown = request.config.getoption("--splitbrain-unknown") == "skip"
-    return Verifier(splitbrain_run.run, skips_unknown=skips_unknown)
+    return Verifier(
+        splitbrain_run.run, partial(_verdict_text, request.node), skips_unknown=skips_unknown
+    )
 
 
 @pytest.fixture
@@ -373,7 +376,7 @@ def splitbrain(request: pytest.FixtureRequest) -> WatchedResult:
     result = Runner(request.node).run(settings)
     skips = request.config.getoption("--splitbrain-unknown") == "skip"
     if skips and result.finished.verdict == "unknown" and expect in (None, "valid"):
-        pytest.skip(f"splitbrain: {result}\nreport  {result.report}")
+        pytest.skip(f"splitbrain: {_verdict_text(request.node, result)}")
     return result
 
 
@@ -476,36 +479,37 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, Any, Any]
     result = cast("WatchedResult", pyfuncitem.funcargs["splitbrain"])
     expect = _expected_verdict(pyfuncitem)
     if expect not in (None, "any"):
-        _require_verdict(result, expect)
+        _require_verdict(pyfuncitem, result, expect)
     outcome = yield
     if expect is None and not result.looked:
-        _require_verdict(result, "valid")
+        _require_verdict(pyfuncitem, result, "valid")
     return outcome
 
 
-def _require_verdict(result: WatchedResult, expect: str) -> None:
+def _require_verdict(item: pytest.Item, result: WatchedResult, expect: str) -> None:
     if result.finished.verdict != expect:
         prefix = "" if expect == "valid" else f"expected {expect}, got "
-        pytest.fail(f"{prefix}{result}", pytrace=False)
+        pytest.fail(prefix + _verdict_text(item, result), pytrace=False)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Add the verdict and the commands that repeat the run to a failure report."""
+    """Add the verdict and the commands that repeat the run to a failure that omits them."""
     report = yield
     if report.failed and call.when in ("setup", "call"):
         for result in item.stash.get(_RESULTS_KEY, []):
-            lines = _repeat_lines(item, result)
-            if str(result) not in report.longreprtext:
-                lines.insert(0, str(result))
-            report.sections.append(("splitbrain", "\n".join(lines)))
+            verdict = _verdict_text(item, result)
+            if verdict not in report.longreprtext:
+                report.sections.append(("splitbrain", verdict))
     return report
 
 
-def _repeat_lines(item: pytest.Item, result: WatchedResult) -> list[str]:
-    from splitbrain.results.merged_log import merged_log_of
+def _verdict_text(item: pytest.Item, result: WatchedResult) -> str:
+    """Return the verdict with the commands that repeat the run. ``-v`` selects the full form."""
+    from splitbrain.results.verdict_layout import Entry, Form, Label
+    from splitbrain.runner.printed_verdict import printed_verdict
 
     path = os.path.relpath(item.path, item.config.invocation_params.dir)
     name = "::".join([path, *_stable_id(item).split("::")[1:]])
@@ -513,13 +517,11 @@ def _repeat_lines(item: pytest.Item, result: WatchedResult) -> list[str]:
     substrate = item.config.getoption("--splitbrain-on")
     if substrate is not None:
         command += ["--splitbrain-on", substrate]
-    lines = [f"seed    {result.seed}", f"repeat  {shlex.join(command)}"]
+    repeat = [Entry(Label.NEXT, f"to repeat it: {shlex.join(command)}")]
     if result.command is not None:
-        lines.append(f"        {result.command}")
-    lines += [f"run     {result.directory}", f"report  {result.report}"]
-    if merged_log := merged_log_of(result.directory):
-        lines.append(f"logs    {merged_log}")
-    return lines
+        repeat.append(Entry("", f"without pytest: {result.command}"))
+    form = Form.of(verbose=item.config.getoption("verbose") > 0)
+    return printed_verdict(result.finished, form, repeat, verbose_flag="-v")
 
 
 def _print_sweep_warnings(terminalreporter: Any) -> None:

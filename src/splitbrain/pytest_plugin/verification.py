@@ -13,7 +13,7 @@ from splitbrain.results.findings.confidence import CONFIDENCE, Counts
 from splitbrain.results.findings.damage import damages_of
 from splitbrain.results.findings.decision import UNDECIDED_MAX, Decision
 from splitbrain.results.findings.identity import Identity
-from splitbrain.runner.result import RunResult
+from splitbrain.runner.result import WatchedResult
 
 
 class Verifier:
@@ -21,13 +21,19 @@ class Verifier:
 
     Args:
         run: performs a run, given its settings and a number to add to a fixed seed.
+        describe: returns the printed verdict of a run.
         skips_unknown: whether the test is skipped if its runs are unknown, instead of failing.
     """
 
     def __init__(
-        self, run: Callable[[Mapping[str, Any], int], RunResult], *, skips_unknown: bool
+        self,
+        run: Callable[[Mapping[str, Any], int], WatchedResult],
+        describe: Callable[[WatchedResult], str],
+        *,
+        skips_unknown: bool,
     ) -> None:
         self._run = run
+        self._describe = describe
         self._skips_unknown = skips_unknown
 
     def __call__(
@@ -72,7 +78,7 @@ class Verifier:
             if damage := sought.find(damages):
                 is_first = damage is damages[0]
                 note = f"splitbrain: {damage.symptoms[0]} occurred, beside this finding:\n"
-                pytest.fail(f"{'' if is_first else note}{run}", pytrace=False)
+                pytest.fail(f"{'' if is_first else note}{self._describe(run)}", pytrace=False)
             # Any change may shift the schedule of a simulation, so its own seed proves nothing.
             if seed_offset or not run.spec.is_simulated:
                 decision.add(outcome)
@@ -80,13 +86,13 @@ class Verifier:
         if decision.answer != "gone":
             self._give_up(decision, run)
 
-    def _give_up(self, decision: Decision, last: RunResult) -> None:
+    def _give_up(self, decision: Decision, last: WatchedResult) -> None:
         __tracebackhide__ = True
         latest = Counter(decision.outcomes[-UNDECIDED_MAX:])
         message = (
             f"splitbrain: cannot tell whether the bug is gone: of the last {UNDECIDED_MAX} runs, "
             f"{latest['other']} showed another finding and {latest['unknown']} were unknown\n"
-            f"{last.sentence}\nreport  {last.report}"
+            f"{self._describe(last)}"
         )
         if latest["other"] or self._skips_unknown:
             pytest.skip(message)

@@ -22,13 +22,15 @@ from splitbrain.results.leaders import with_leaders
 from splitbrain.results.merged_log import MERGED_LOG
 from splitbrain.results.runs import StoredRun
 from splitbrain.results.text import and_list, clock, count, plural, shorten, visible
+from splitbrain.results.verdict_layout import Entry, Form, Label, lay_out
 from splitbrain.results.verdict_text import anomaly_text, verdict_text
 
 _STEPS_MAX: Final = 40
 _OMITTED_MAX: Final = 3
 _LINE_MAX: Final = 1000
 _LABEL: Final = re.compile(r"  ([a-z]+) |\S")
-_PRECEDING_FAULTS: Final = ("fault", "nearby", "sequence")
+_PRECEDING_FAULTS: Final = (Label.FAULT, "nearby", "sequence")
+"""The last two labels occur in the stored verdicts of splitbrain 0.3."""
 _NOT_KEPT: Final = (
     "The run has no configuration or data of its nodes. They are not kept for existing servers, "
     "for a valid run, or by earlier versions of splitbrain."
@@ -116,7 +118,7 @@ def _with_cause(verdict: list[str], record: FindingRecord | None) -> list[str]:
     """Replace the faults that merely preceded the anomaly by an established cause."""
     if not (record and record.diagnosis and record.diagnosis.established):
         return verdict
-    cause = f"  {'cause':10}{record.diagnosis.statement}"
+    (cause,) = lay_out([Entry(Label.CAUSE, record.diagnosis.statement)], Form.FULL)
     lines, label = verdict[:1], ""
     for line in verdict[1:]:
         if match := _LABEL.match(line):  # other lines continue the previous one

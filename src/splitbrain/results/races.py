@@ -8,6 +8,7 @@ from typing import Any, Final
 from splitbrain.contracts.shared_options import StallOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.text import and_list
+from splitbrain.results.verdict_layout import Entry, Label
 
 Event = Mapping[str, Any]
 
@@ -40,22 +41,29 @@ def _selected_sites(spec: TestSpec) -> list[str]:
     return [site for site in StallOptions.of(spec).sim_stalls if ":" in site]
 
 
-def race_lines(spec: TestSpec, events: Sequence[Event], end_ns: int) -> list[tuple[str, str]]:
+def race_lines(spec: TestSpec, events: Sequence[Event], end_ns: int) -> list[Entry]:
     """Name the lines of a race, once shrinking has selected the stalls that it needs."""
     stalls = stalls_before(events, end_ns)
     if not _selected_sites(spec):
         has_faults = bool(spec.nemesis or spec.schedule)
         if stalls and stalls[0]["rivals"] and not has_faults:
             return [
-                ("hint", "if this is a race between threads, splitbrain shrink names its lines")
+                Entry(
+                    Label.NEXT,
+                    "if this is a race between threads, splitbrain shrink names its lines",
+                )
             ]
         return []
     if len(_selected_sites(spec)) > _SITES_MAX:
-        return [("hint", "to find the lines of this race, shrink the run with more --minutes")]
+        return [
+            Entry(
+                Label.NEXT, "to find the lines of this race, shrink the run with more --minutes"
+            )
+        ]
     by_site: dict[str, Event] = {}
     for stall in stalls:
         by_site.setdefault(stall["site"], stall)
-    return [("race", _stall_text(stall)) for stall in by_site.values()]
+    return [Entry(Label.DETAIL, f"race: {_stall_text(stall)}") for stall in by_site.values()]
 
 
 def _stall_text(stall: Event) -> str:
@@ -69,10 +77,13 @@ def _stall_text(stall: Event) -> str:
     return f"{text} while {', and '.join(rivals)}"
 
 
-def unused_site_lines(spec: TestSpec, events: Sequence[Event]) -> list[tuple[str, str]]:
+def unused_site_lines(spec: TestSpec, events: Sequence[Event]) -> list[Entry]:
     """Name the selected sites at which no thread was stalled, as after an edit of the program."""
     return [
-        ("skipped", f"no thread was stalled at {site}, which the option sim-stalls selects")
+        Entry(
+            Label.UNTESTED,
+            f"no thread was stalled at {site}, which the option sim-stalls selects",
+        )
         for site in _selected_sites(spec)
         if not any(event.get("site") == site for event in events)
     ]

@@ -45,7 +45,7 @@ from splitbrain.results.json_encoding import encode_json
 from splitbrain.results.legacy import read_result
 from splitbrain.results.provenance import Build, current_build
 from splitbrain.results.stored_result import StoredResult, with_fields
-from splitbrain.results.upgrades import describe_upgrade
+from splitbrain.results.upgrades import server_of
 from splitbrain.results.verdict_text import verdict_text
 
 _TAIL_LINES = 40
@@ -132,12 +132,7 @@ class StoredRun(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def server(self) -> str:
         """The name and version of the tested servers; empty if the run did not record them."""
-        texts = (
-            event.get("text")
-            for event in self.events
-            if event.get("kind") == "server" and event.get("node") is None
-        )
-        return str(next(texts, "")) + describe_upgrade(self.faults)
+        return server_of(self.events, self.faults)
 
     @property
     def operations(self) -> int:

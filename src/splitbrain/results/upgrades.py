@@ -1,11 +1,22 @@
-"""Describes the version to which a run upgraded its nodes."""
+"""Describes the version of the tested servers, and the one to which a run upgraded them."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from typing import Any
 
 from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.results.text import and_list
+
+
+def server_of(events: Iterable[Mapping[str, Any]], faults: Iterable[ScheduledFault]) -> str:
+    """Return the name and version of the tested servers, or "" if the run did not record them."""
+    texts = (
+        event.get("text")
+        for event in events
+        if event.get("kind") == "server" and event.get("node") is None
+    )
+    return str(next(texts, "")) + describe_upgrade(faults)
 
 
 def describe_upgrade(faults: Iterable[ScheduledFault]) -> str:

@@ -24,7 +24,7 @@ from splitbrain.runner.checking.evaluation import EXIT_CODES
 class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """A finished run, with its verdict, the evidence, and the command that repeats it.
 
-    ``str(result)`` returns the verdict and its evidence as text. If the run was saved to a
+    ``str(result)`` returns the full verdict as text. If the run was saved to a
     directory, the attributes ``history``, ``faults`` and ``events`` are loaded from that directory
     on first use.
 
@@ -33,7 +33,7 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         directory: the run directory, or None if the run was kept in memory.
         result: the combined result of the checkers, which includes each checker's own result.
         sentence: the first line of the verdict.
-        details: the remaining lines of the verdict, which give the evidence and the totals.
+        details: the remaining lines of the verdict, in its full form.
         operations: the number of client operations that were invoked.
         seconds: the duration of the run in seconds (simulated seconds in a simulation).
         again: an older name for ``repeat_command``.

@@ -37,8 +37,8 @@ def test_partitioned_primary_loses_acknowledged_writes(tool: Any) -> None:
         timeout_s=100,
     )  # fmt: skip
     assert completed.returncode == 1, completed.stdout + completed.stderr
-    assert re.search(r"^server  (Redis|Valkey) \d+\.\d+\.\d+$", completed.stdout, re.MULTILINE)
-    (cause,) = (line for line in completed.stdout.splitlines() if line.startswith("cause "))
+    assert re.search(r" operations on (Redis|Valkey) \d+\.\d+\.\d+, ", completed.stdout)
+    (cause,) = (line for line in completed.stdout.splitlines() if line.startswith("  cause "))
     assert "acknowledges a write before its replicas have it" in cause
     assert "(min-replicas-to-write=0); the leader was n1, then n" in cause
     assert tool.labelled() == []

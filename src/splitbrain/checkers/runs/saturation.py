@@ -1,4 +1,4 @@
-"""Describes a run whose client process was saturated, which widens the recorded intervals.
+"""Describes a run in which splitbrain's process was saturated, which widens the recorded intervals.
 
 The end marker of such a history has the figures under ``saturation``. They never change the
 verdict, because a wider interval can hide an anomaly, but cannot create one.
@@ -19,7 +19,7 @@ _OWN_CPU_SHARE: Final = 0.75
 
 
 class Saturation(msgspec.Struct, frozen=True, kw_only=True):
-    """The part of the main phase in which the client process was saturated.
+    """The part of the main phase in which the process was saturated.
 
     Attributes:
         time_share: its fraction of the main phase.
@@ -35,8 +35,8 @@ class Saturation(msgspec.Struct, frozen=True, kw_only=True):
 
     def delay_text(self) -> str:
         return (
-            f"the client process was saturated for {self.time_share:.0%} of the main phase, and "
-            f"added about {_milliseconds(self.mean_delay_ns)} "
+            f"splitbrain's own process was saturated for {self.time_share:.0%} of the main phase, "
+            f"and added about {_milliseconds(self.mean_delay_ns)} "
             f"(up to {_milliseconds(self.max_delay_ns)}) to latencies"
         )
 
@@ -44,16 +44,18 @@ class Saturation(msgspec.Struct, frozen=True, kw_only=True):
         if self.cpu_share >= _OWN_CPU_SHARE:
             return "its CPU time limited the load; lower --rate or --concurrency"
         return (
-            f"the process used only {self.cpu_share:.0%} of a core meanwhile; stop other "
-            "programs, avoid blocking calls in async clients, or lower --rate or --concurrency"
+            f"the process used only {self.cpu_share:.0%} of a core meanwhile; it was delayed by "
+            "other processes, such as nodes or parallel tests, or by a blocking call in an async "
+            "client"
         )
 
-    def lines(self) -> list[tuple[str, str]]:
-        """Return the labeled lines for the verdict."""
-        return [
-            ("note", f"{self.delay_text()}; shorter anomalies can be missed"),
-            ("", self.advice_text()),
-        ]
+    def warning_text(self) -> str:
+        """Return the line for a verdict."""
+        advice = "lower --rate" if self.cpu_share >= _OWN_CPU_SHARE else "give it an idle core"
+        return (
+            f"splitbrain's own process lagged by about {_milliseconds(self.mean_delay_ns)}, "
+            f"which can hide shorter anomalies; {advice}"
+        )
 
 
 def saturation_of(history: Sequence[Op]) -> Saturation | None:
@@ -67,12 +69,6 @@ def saturation_of(history: Sequence[Op]) -> Saturation | None:
         return msgspec.convert(end.value.get(SATURATION), Saturation)
     except msgspec.ValidationError:
         return None
-
-
-def saturation_lines(history: Sequence[Op]) -> list[tuple[str, str]]:
-    """Return the verdict's lines about saturation. Most histories have none."""
-    saturation = saturation_of(history)
-    return [] if saturation is None else saturation.lines()
 
 
 def _milliseconds(time_ns: int) -> str:

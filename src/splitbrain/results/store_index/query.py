@@ -25,6 +25,7 @@ import msgspec
 
 from splitbrain.results.store_index.entries import StoreEntry
 from splitbrain.results.text import shorten, split_details, utc_text
+from splitbrain.results.verdict_layout import Label
 
 FIELDS: Final[Mapping[str, Callable[[StoreEntry], Iterable[str]]]] = {
     "kind": lambda entry: (entry.kind,),
@@ -125,12 +126,13 @@ def _matches_term(term: Term, entry: StoreEntry, text: str) -> bool:
 def text_of(entry: StoreEntry) -> str:
     """Return an entry's searchable text, with a space before each word.
 
-    Paths, commits and totals are omitted, because they are full of digits and would match almost any
-    number.
+    Paths, commits and the figures of the test are omitted, because they are full of digits and would
+    match almost any number.
     """
     parts = [entry.kind, entry.name, entry.system, entry.substrate, *entry.faults, entry.bug]
     evidence, _ = split_details(entry.details)
-    parts += [entry.verdict, entry.sentence, *(text for _, text in evidence), entry.problem]
+    texts = (text for label, text in evidence if label not in (Label.TESTED, Label.UNTESTED))
+    parts += [entry.verdict, entry.sentence, *texts, entry.problem]
     return f" {_normalized(' '.join(parts))}"
 
 

@@ -1,4 +1,4 @@
-"""Assemble the headline, the evidence and the totals of a verdict."""
+"""Assemble the headline and the lines of a verdict."""
 
 from __future__ import annotations
 
@@ -8,17 +8,12 @@ from typing import Any
 from splitbrain.checkers.observations import unchecked
 from splitbrain.checkers.restating import statement_of
 from splitbrain.checkers.runs.plays import PlayRecord
-from splitbrain.checkers.runs.saturation import saturation_lines
+from splitbrain.checkers.runs.saturation import saturation_of
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
-from splitbrain.history.excerpt import operation_count
 from splitbrain.history.op import Op
 from splitbrain.results.anomalies import findings, pick
-from splitbrain.results.anomaly_kinds import (
-    AnomalyKind,
-    kinds_of,
-    unclassified_count,
-)
+from splitbrain.results.anomaly_kinds import AnomalyKind, kinds_of
 from splitbrain.results.bands import Application, bands_of
 from splitbrain.results.leaders import with_leaders
 from splitbrain.results.plays import plays_of
@@ -26,9 +21,8 @@ from splitbrain.results.pod_lines import failover_text
 from splitbrain.results.races import race_lines, unused_site_lines
 from splitbrain.results.stored_result import Suspect, tried_faults_of
 from splitbrain.results.suspects import AFTERMATH_NS, Suspects, is_stuck
-from splitbrain.results.text import (
-    plural,
-)
+from splitbrain.results.upgrades import server_of
+from splitbrain.results.verdict_layout import Entry, Form, Label
 from splitbrain.results.verdict_text.advice import advice_for
 from splitbrain.results.verdict_text.evidence import (
     anomaly_headline,
@@ -40,31 +34,28 @@ from splitbrain.results.verdict_text.evidence import (
     traceback_lines,
 )
 from splitbrain.results.verdict_text.faults import context_lines, shown_play, stuck_lines
-from splitbrain.results.verdict_text.injected import (
-    fallback_lines,
-    injected_lines,
-    leader_lines,
-    skipped_lines,
-)
-from splitbrain.results.verdict_text.kinds import (
-    keys_of,
-    kinds_lines,
-    lists_all,
-    other_keys_lines,
-    write_lines,
-)
+from splitbrain.results.verdict_text.kinds import found_lines, other_keys_lines, write_lines
 from splitbrain.results.verdict_text.lines import (
-    Line,
     VerdictText,
     labeled,
+    only_in,
     opening,
     printable,
     wrapped,
 )
 from splitbrain.results.verdict_text.notes import (
+    logged_failure_lines,
     note_lines,
     summary_lines,
     undecided_lines,
+)
+from splitbrain.results.verdict_text.tested import (
+    fallback_lines,
+    leader_lines,
+    ordinary_fault_lines,
+    schedule_lines,
+    tested_lines,
+    unproven_lines,
 )
 from splitbrain.results.verdict_text.unknown import unknown_opening
 from splitbrain.results.verdict_text.valid import valid_opening
@@ -79,7 +70,7 @@ def verdict_text(
     *,
     lead: AnomalyKind | None = None,
 ) -> VerdictText:
-    """Return the verdict as a headline, evidence and totals.
+    """Return the verdict as a headline and its lines.
 
     Args:
         result: the result of the checkers.
@@ -93,16 +84,15 @@ def verdict_text(
     lead = lead or next(iter(kinds), None)
     anomalies = _anomalies_of(result, lead)
     title, lines = _opening(result, anomalies, history)
-    # Some callers do not read the events.
-    restarts_nodes = spec is not None and spec.traits.restarts_nodes
-    failover_lines = [("leader", failover_text(events))] if restarts_nodes and events else []
     nodes = spec.nodes if spec else ()
+    bands: Sequence[Application] = bands_of(history, faults, tried_faults_of(result))
     suspect, play = None, None
     if lead is not None:
-        bands = with_leaders(bands_of(history, faults, tried_faults_of(result)), events, nodes)
+        bands = with_leaders(bands, events, nodes)
         lines += anomaly_lines(anomalies[0], history)
-        if len(lead.writes) > 1:  # otherwise the list of kinds states the outcome
-            lines += write_lines(anomalies[0])
+        # In the full form, the list of kinds states the outcome if all writes share it.
+        form = Form.BOTH if len(lead.writes) > 1 else Form.BRIEF
+        lines += only_in(form, write_lines(anomalies[0]))
         lines += level_lines(anomalies[0])
         plays = plays_of(history) if spec and spec.sequences else ()
         suspect = Suspects(result, history, spec, bands).of_anomaly(anomalies[0])
@@ -113,51 +103,86 @@ def verdict_text(
         if spec is not None and spec.is_simulated:
             times_ns = [op.time_ns for op in pick(history, anomalies[0].ops).values()]
             lines += race_lines(spec, events, max(times_ns, default=0))
-        lines += failover_lines
-        lines += note_lines(result)
         lines += shared_endpoint_lines(spec, anomalies[0], history)
         lines += crash_lines(anomalies)
         lines += traceback_lines(anomalies[:2], history)
-        lines += kinds_lines(kinds, unclassified_count(result))
+        lines += summary_lines(result)
+        lines += found_lines(result, kinds)
         if spec is None:  # a run has a report that lists every key
             lines += other_keys_lines(result, anomalies)
-        lines += [("hint", hint) for hint in anomalies[0].hint_lines]
+        lines += [Entry(Label.NEXT, hint) for hint in anomalies[0].hint_lines]
         lines += hidden_server_lines(spec, anomalies[0], history)
         lines += undecided_lines(result)
-        lines += summary_lines(result)
-    elif result.verdict == VALID:
-        injected = bands_of(history, faults)
-        lines += injected_lines(injected)
-        if failover_lines:
-            lines += failover_lines
-        elif injected and spec is not None and not spec.is_simulated and len(spec.nodes) > 1:
-            lines += leader_lines(events)
-        lines += note_lines(result)
-        lines += labeled("assumed", result.assumed)
-        lines += [("skipped", text) for text in unchecked(result)]
-        lines += unused_site_lines(spec, events) if spec else ()
     elif result.verdict == UNKNOWN:
         if is_stuck(result):
-            bands = with_leaders(bands_of(history), events, nodes)
-            suspect = Suspects(result, history, spec, bands).of_stuck_cluster()
-            lines += stuck_lines(suspect, history, bands, nodes)
-        lines += failover_lines
-        lines += note_lines(result)
-        lines += [("advice", advice_for(result, spec))]
-    # The cause of an anomaly in a simulation was found by experiment, and names its nodes.
-    if not (anomalies and spec and spec.is_simulated):
-        lines += fallback_lines(events)
-    lines += skipped_lines(spec, history)
+            recorded = with_leaders(bands_of(history), events, nodes)
+            suspect = Suspects(result, history, spec, recorded).of_stuck_cluster()
+            lines += stuck_lines(suspect, history, recorded, nodes)
+        lines.append(Entry(Label.NEXT, advice_for(result, spec)))
+    lines += tested_lines(history, spec, server_of(events, faults), bands)
+    if spec is not None:
+        lines += _run_lines(result, history, spec, bands, events)
+    lines += note_lines(result)
+    if result.verdict == VALID or spec is None:
+        lines += labeled(Label.ASSUMED, result.assumed)
+    if result.verdict == VALID:
+        lines += [Entry(Label.UNCHECKED, text) for text in unchecked(result)]
     lines += note_lines(result, footnotes=True)
-    lines += saturation_lines(history)
+    lines += logged_failure_lines(result)
+    lines += _saturation_lines(result, history)
     return VerdictText(
         verdict=result.verdict,
         headline=title,
-        evidence=printable(lines),
-        totals=_totals(result, kinds, history, spec),
+        entries=printable(lines),
         suspect=suspect,
         sequence=play.play.sequence if play else "",
     )
+
+
+def _run_lines(
+    result: Result,
+    history: Sequence[Op],
+    spec: TestSpec,
+    bands: Sequence[Application],
+    events: Sequence[Mapping[str, Any]],
+) -> list[Entry]:
+    """Describe the failovers of a run, and the faults that it did not test."""
+    lines = []
+    is_valid = result.verdict == VALID
+    if is_valid and len(history):
+        lines += ordinary_fault_lines(spec, bands)
+    if spec.traits.restarts_nodes and events:  # some callers do not read the events
+        lines.append(Entry(Label.TESTED, failover_text(events)))
+    elif is_valid and bands and not spec.is_simulated and len(spec.nodes) > 1:
+        lines += leader_lines(events)
+    # The cause of an anomaly in a simulation was found by experiment, and names its nodes.
+    if not (result.verdict == INVALID and spec.is_simulated):
+        lines += fallback_lines(events)
+    lines += unproven_lines(result)
+    lines += schedule_lines(spec, history)
+    if is_valid:
+        lines += unused_site_lines(spec, events)
+    return lines
+
+
+def _saturation_lines(result: Result, history: Sequence[Op]) -> list[Entry]:
+    """Warn about a delay that may have hidden an anomaly, unless the run failed regardless."""
+    saturation = saturation_of(history)
+    if saturation is None or result.verdict == INVALID or is_stuck(result):
+        return []
+    return [Entry(Label.WARNING, saturation.warning_text())]
+
+
+def with_explanation(entries: Sequence[Entry], cause: str, similar: str) -> list[Entry]:
+    """Add the system's own explanation of a failure, and the published bugs that resemble it."""
+    explanation = []
+    if cause:
+        explanation.append(Entry(Label.CAUSE, f"likely, but not certain: {cause}"))
+    if similar:
+        explanation.append(Entry(Label.DETAIL, f"a similar published bug: {similar}"))
+    labels = [entry.label for entry in entries]
+    position = labels.index(Label.FOUND) if Label.FOUND in labels else len(labels)
+    return [*entries[:position], *explanation, *entries[position:]]
 
 
 def anomaly_text(
@@ -176,7 +201,7 @@ def anomaly_text(
     lines += write_lines(anomaly)
     lines += context_lines(anomaly, history, bands, plays, nodes, aftermath_ns, suspect)
     lines += traceback_lines([anomaly], history)
-    return VerdictText(verdict=INVALID, headline=title, evidence=printable(lines))
+    return VerdictText(verdict=INVALID, headline=title, entries=printable(lines))
 
 
 def verdict_sentence(
@@ -209,7 +234,7 @@ def _anomalies_of(result: Result, lead: AnomalyKind | None = None) -> list[Anoma
 
 def _opening(
     result: Result, anomalies: Sequence[Anomaly], history: Sequence[Op]
-) -> tuple[str, list[Line]]:
+) -> tuple[str, list[Entry]]:
     """Return the headline, and the lines for whatever does not fit into it."""
     if anomalies:
         return anomaly_headline(anomalies[0], history)
@@ -218,30 +243,4 @@ def _opening(
     if result.verdict == UNKNOWN:
         return unknown_opening(result)
     title, rest = opening(statement_of(result), "a checker rejected the history")
-    return title, wrapped("details", rest)
-
-
-def _totals(
-    result: Result, kinds: Sequence[AnomalyKind], history: Sequence[Op], spec: TestSpec | None
-) -> str:
-    counts = []
-    if kinds:
-        found = sum(kind.count for kind in kinds) + unclassified_count(result)
-        text = plural(found, "anomaly", "anomalies")
-        anomalies = [anomaly for kind in kinds for _, anomaly in kind.examples]
-        keys = keys_of(anomalies)
-        if 1 < len(keys) <= found:
-            is_complete = lists_all(result, anomalies) and all(
-                anomaly.key is not None for anomaly in anomalies
-            )
-            text += f" on {'' if is_complete else 'at least '}{plural(len(keys), 'key')}"
-        counts.append(text)
-    if len(history):
-        counts.append(plural(operation_count(history), "operation"))
-    totals = " in ".join(counts)
-    if spec is None:
-        return totals
-    run = f"seed {spec.seed}"
-    if len(history) and history[-1].time_ns >= 0:
-        run = f"{history[-1].time_ns / 1e9:,.1f} s run, {run}"
-    return f"{totals} ({run})" if totals else run
+    return title, wrapped(Label.DETAIL, rest)

@@ -18,9 +18,11 @@ from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.anomalies import pick
 from splitbrain.results.anomaly_kinds import title_of_kind
 from splitbrain.results.tracebacks import crash_traceback
+from splitbrain.results.verdict_layout import Entry, Label
 from splitbrain.results.verdict_text.lines import (
+    BRIEF_STEPS_MAX,
     LINES_MAX,
-    Line,
+    abridged,
     elided,
     fits_headline,
     labeled,
@@ -32,7 +34,7 @@ from splitbrain.results.verdict_text.lines import (
 TRACEBACK_MAX: Final = 12
 """The maximum number of lines for the traceback of a crash."""
 CONCLUSIONS_MAX: Final = 5
-"""The maximum number of ``because`` lines."""
+"""The maximum number of lines for the steps of the argument."""
 
 
 _CONTAINERS: Final = frozenset({"queue", "group", "pair", "account"})
@@ -56,30 +58,31 @@ def _title(anomaly: Anomaly, history: Sequence[Op]) -> str:
     return title
 
 
-def anomaly_headline(anomaly: Anomaly, history: Sequence[Op]) -> tuple[str, list[Line]]:
+def anomaly_headline(anomaly: Anomaly, history: Sequence[Op]) -> tuple[str, list[Entry]]:
     title = one_line(_title(anomaly, history))
-    lines: list[Line] = []
+    lines: list[Entry] = []
     if not fits_headline(title):
-        title, lines = "anomaly", [("kind", anomaly.kind_title or anomaly.kind)]
+        title, lines = "anomaly", [Entry(Label.DETAIL, anomaly.kind_title or anomaly.kind)]
     if anomaly.key is None:
         return title, lines
     noun, key = one_line(anomaly.key_noun), one_line(short_key(anomaly.key))
     preposition = "in" if noun in _CONTAINERS else "on"
     with_key = f"{title} {preposition} {noun} {key}"
-    return (with_key, lines) if fits_headline(with_key) else (title, [*lines, (noun, key)])
+    if fits_headline(with_key):
+        return with_key, lines
+    return title, [*lines, Entry(Label.DETAIL, f"{preposition} {noun} {key}")]
 
 
-def anomaly_lines(anomaly: Anomaly, history: Sequence[Op]) -> list[Line]:
+def anomaly_lines(anomaly: Anomaly, history: Sequence[Op]) -> list[Entry]:
     """Return the steps in time order, or the details if the anomaly has no steps."""
     if not anomaly.steps:
-        return wrapped("details", anomaly.detail_lines or [anomaly.explanation])
+        return wrapped(Label.DETAIL, anomaly.detail_lines or [anomaly.explanation])
     steps = list(dict.fromkeys(anomaly.steps))
     events = sorted((step for step in steps if step.op >= 0), key=lambda step: step.op)
-    conclusions = [("because", step.text) for step in steps if step.op < 0]
-    conclusions = elided(conclusions, CONCLUSIONS_MAX)
+    conclusions = labeled(Label.DETAIL, (s.text for s in steps if s.op < 0), CONCLUSIONS_MAX)
     nodes = _nodes_to_show(events, history)
     texts = (_step_text(step, nodes.get(step.op)) for step in events)
-    lines = list(zip(_event_labels(events, history), texts, strict=True))
+    lines = list(map(Entry, _event_labels(events, history), texts))
     return [*elided(lines, min(LINES_MAX, LINES_MAX + 2 - len(conclusions))), *conclusions]
 
 
@@ -105,7 +108,7 @@ def _step_text(step: Step, node: str | None) -> str:
 
 def shared_endpoint_lines(
     spec: TestSpec | None, anomaly: Anomaly, history: Sequence[Op]
-) -> list[Line]:
+) -> list[Entry]:
     """Explain the nodes in the evidence, if all clients connect to the same address."""
     if spec is None or not shares_endpoints(spec):
         return []
@@ -113,7 +116,8 @@ def shared_endpoint_lines(
     if any(
         step.has_via or (step.process_phrase and step.op in nodes) for step in anomaly.steps
     ):
-        return [("note", "with a shared endpoint, 'via' names a group of clients, not a pod")]
+        text = "with a shared endpoint, 'via' names a group of clients, not a pod"
+        return [Entry(Label.DETAIL, text)]
     return []
 
 
@@ -128,7 +132,7 @@ def _event_labels(steps: Sequence[Step], history: Sequence[Op]) -> list[str]:
 
 def hidden_server_lines(
     spec: TestSpec | None, anomaly: Anomaly, history: Sequence[Op]
-) -> list[Line]:
+) -> list[Entry]:
     """Point out that the substrate may have caused a crash, since it can be chosen automatically."""
     if spec is None or anomaly.kind != NODE_CRASH or not spec.traits.hides_local_servers:
         return []
@@ -139,22 +143,24 @@ def hidden_server_lines(
         f"on {spec.substrate}, nodes cannot reach other servers, including those on 127.0.0.1; "
         "if yours need one, make it a service of a stack, or use --on local"
     )
-    return [("hint", text)]
+    return [Entry(Label.NEXT, text)]
 
 
-def level_lines(anomaly: Anomaly) -> list[Line]:
+def level_lines(anomaly: Anomaly) -> list[Entry]:
     """Name the isolation level that forbids the anomaly, because weaker levels may allow it."""
     level = anomaly.forbidden_by
-    return [("level", f"the {level} level forbids this anomaly")] if level else []
+    return [Entry(Label.DETAIL, f"the {level} level forbids this anomaly")] if level else []
 
 
-def crash_lines(anomalies: Sequence[Anomaly]) -> list[Line]:
+def crash_lines(anomalies: Sequence[Anomaly]) -> list[Entry]:
     """Describe a node crash that accompanies the first anomaly.  It is sorted second."""
     others = anomalies[1:2] if anomalies[0].kind != NODE_CRASH else []
-    return [("crash", other.explanation) for other in others if other.kind == NODE_CRASH]
+    return [
+        Entry(Label.DETAIL, other.explanation) for other in others if other.kind == NODE_CRASH
+    ]
 
 
-def traceback_lines(anomalies: Sequence[Anomaly], history: Sequence[Op]) -> list[Line]:
+def traceback_lines(anomalies: Sequence[Anomaly], history: Sequence[Op]) -> list[Entry]:
     """Show the Python traceback of the first node crash among the anomalies, if it has one."""
     crash = next((anomaly for anomaly in anomalies if anomaly.kind == NODE_CRASH), None)
     if crash is None:
@@ -162,7 +168,7 @@ def traceback_lines(anomalies: Sequence[Anomaly], history: Sequence[Op]) -> list
     for op in pick(history, crash.ops[:1]).values():
         value = value_of(op)
         log = [str(line) for line in value.get("log") or ()]
-        return labeled(
-            "traceback", crash_traceback(log, str(value.get("reason"))), TRACEBACK_MAX
-        )
+        if frames := crash_traceback(log, str(value.get("reason"))):
+            lines = labeled(Label.DETAIL, [f"traceback: {frames[0]}", *frames[1:]], len(frames))
+            return abridged(lines, BRIEF_STEPS_MAX, TRACEBACK_MAX)
     return []

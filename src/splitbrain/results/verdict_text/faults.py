@@ -23,7 +23,8 @@ from splitbrain.results.text import (
     plural,
     span,
 )
-from splitbrain.results.verdict_text.lines import STEPS_MAX, Line, elided
+from splitbrain.results.verdict_layout import Entry, Label
+from splitbrain.results.verdict_text.lines import BRIEF_STEPS_MAX, STEPS_MAX, abridged
 
 FAULTS_MAX: Final = 3
 """The maximum number of causes, and of other active faults, that are listed."""
@@ -42,7 +43,7 @@ def circumstances(
     If there were none, describe the last fault that ended at most ``aftermath_ns`` earlier.
     """
     lines = _fault_lines(anomaly, history, bands, nodes, aftermath_ns)
-    return "; ".join(f"{label}: {text}" for label, text in lines)
+    return "; ".join(f"{label}: {text}" for label, text, _ in lines)
 
 
 def context_lines(
@@ -53,7 +54,7 @@ def context_lines(
     nodes: Sequence[str],
     aftermath_ns: int,
     culprit: Suspect | None = None,
-) -> list[Line]:
+) -> list[Entry]:
     """Describe the node on which an anomaly was observed, the faults around it, and their play."""
     lines = _node_lines(culprit)
     shown = shown_play(anomaly, history, plays, bands, culprit)
@@ -63,13 +64,15 @@ def context_lines(
     lines += _fault_lines(anomaly, history, bands, nodes, aftermath_ns, culprit)
     if shown is None:
         return lines
-    position = f" (play {shown.number} of {len(plays)}), {shown.relation}"
-    lines.append(("sequence", shown.play.sequence + (position if len(plays) > 1 else "")))
-    steps = [(f"{step.time_ns / 1e9:.3f} s", step.text) for step in shown.steps]
-    lines += elided(steps, STEPS_MAX)
+    text = f"the fault sequence {shown.play.sequence}"
+    if len(plays) > 1:
+        text += f" (number {shown.number} of {len(plays)}), {shown.relation}"
+    lines.append(Entry(Label.FAULT, text))
+    steps = [Entry(f"{step.time_ns / 1e9:.3f} s", step.text) for step in shown.steps]
+    lines += abridged(steps, BRIEF_STEPS_MAX, STEPS_MAX)
     if names := list(dict.fromkeys(play.sequence for play in shown.alternatives)):
-        later = f"{plural(len(shown.alternatives), 'later play')} ({name_list(names)})"
-        lines.append(("note", f"{later} could also have lost the data"))
+        later = f"{plural(len(shown.alternatives), 'later sequence')} ({name_list(names)})"
+        lines.append(Entry(Label.FAULT, f"{later} could also have lost the data"))
     return lines
 
 
@@ -91,21 +94,21 @@ def stuck_lines(
     history: Sequence[Op],
     bands: Sequence[Application],
     nodes: Sequence[str],
-) -> list[Line]:
+) -> list[Entry]:
     """Describe the node that did not recover, and the faults at the time when service ended."""
     served_ns, failed_ns = end_of_service(history, suspect.node if suspect else None)
     active = _during(bands, served_ns, failed_ns) if served_ns else []
     texts = [describe(band, nodes) + band.leader_clause for band in active]
-    return _node_lines(suspect) + _listed("fault", texts)
+    return _node_lines(suspect) + _listed(Label.FAULT, texts)
 
 
-def _node_lines(suspect: Suspect | None) -> list[Line]:
+def _node_lines(suspect: Suspect | None) -> list[Entry]:
     """The evidence of a crash already names its node."""
     if suspect is None or suspect.sign == "crash":
         return []
     if suspect.sign == "replica":
-        return [("node", str(suspect))]
-    return [("node", f"{suspect} (from {suspect.time_ns / 1e9:.3f} s)")]
+        return [Entry(Label.DETAIL, str(suspect))]
+    return [Entry(Label.DETAIL, f"{suspect} (from {suspect.time_ns / 1e9:.3f} s)")]
 
 
 def _during(bands: Sequence[Application], begin_ns: int, end_ns: int) -> list[Application]:
@@ -116,12 +119,12 @@ def _during(bands: Sequence[Application], begin_ns: int, end_ns: int) -> list[Ap
     ]
 
 
-def _listed(label: str, texts: Sequence[str]) -> list[Line]:
+def _listed(label: str, texts: Sequence[str]) -> list[Entry]:
     """Keep the first faults after the last correct result, and the last one before the wrong one."""
-    lines = [(label, text) for text in dict.fromkeys(texts)]
+    lines = [Entry(label, text) for text in dict.fromkeys(texts)]
     if len(lines) <= FAULTS_MAX:
         return lines
-    gap = ("", f"... {plural(len(lines) - FAULTS_MAX, 'more fault')} ...")
+    gap = Entry("", f"... {plural(len(lines) - FAULTS_MAX, 'more fault')} ...")
     return [*lines[: FAULTS_MAX - 1], gap, lines[-1]]
 
 
@@ -132,7 +135,7 @@ def _fault_lines(
     nodes: Sequence[str],
     aftermath_ns: int = -1,
     suspect: Suspect | None = None,
-) -> list[Line]:
+) -> list[Entry]:
     operation = failing_operation(anomaly, pick(history, anomaly.ops)) if bands else None
     if operation is None:
         return []
@@ -179,10 +182,13 @@ def _fault_lines(
         others += sorted(jumps, key=_jump_ms)[-1:]
     # A service may lose work long after it has acknowledged the client's operation.
     at_calls = [band for band in bands if "-request" in str(band.parameters.get("at"))]
-    groups = ("cause", causes), ("fault", restarts), ("nearby" if restarts else "fault", others)
+    prefix = "meanwhile, " if restarts else ""
     return [
-        line for label, group in groups for line in _listed(label, list(map(fault_text, group)))
-    ] + event_lines([*restarts, *others] or at_calls)
+        *_listed(Label.CAUSE, [fault_text(band) for band in causes]),
+        *_listed(Label.FAULT, [fault_text(band) for band in restarts]),
+        *_listed(Label.FAULT, [prefix + fault_text(band) for band in others]),
+        *event_lines([*restarts, *others] or at_calls),
+    ]
 
 
 def _jump_ms(band: Application) -> float:
@@ -190,12 +196,12 @@ def _jump_ms(band: Application) -> float:
     return abs(delta_ms) if isinstance(delta_ms, int | float) else 0
 
 
-def event_lines(bands: Sequence[Application]) -> list[Line]:
+def event_lines(bands: Sequence[Application], label: str = Label.FAULT) -> list[Entry]:
     """Name the events that triggered faults on real nodes."""
     texts = dict.fromkeys(
         f"the {band.fault} fault struck when {band.event}" for band in bands if band.event
     )
-    return [("event", text) for text in list(texts)[:FAULTS_MAX]]
+    return [Entry(label, text) for text in list(texts)[:FAULTS_MAX]]
 
 
 def _discarded_data(band: Application) -> list[str]:

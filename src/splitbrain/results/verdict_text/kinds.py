@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
@@ -20,23 +21,31 @@ from splitbrain.results.text import (
     shorten,
     value_text,
 )
+from splitbrain.results.verdict_layout import Entry, Form, Label
 from splitbrain.results.verdict_text.lines import (
     HEADLINE_MAX,
     KEY_MAX,
-    Line,
+    MORE,
     labeled,
+    only_in,
     short_key,
 )
 
 KINDS_MAX: Final = 12
 """The maximum number of lines for the kinds of anomaly.  The last one names all remaining kinds."""
+_BRIEF_KINDS_WIDTH: Final = 60
+"""The brief form names kinds while they fit into this many characters, and counts the others."""
+_COUNTABLE: Final = re.compile(
+    r"([\w-]+ ){1,2}(write|read|update|element|cycle|transaction|violation|balance|commit)(?=$| \()"
+)
+"""The beginning of a title whose plural ends in s."""
 
 
-def keys_of(anomalies: Iterable[Anomaly]) -> dict[str, Any]:
+def _keys_of(anomalies: Iterable[Anomaly]) -> dict[str, Any]:
     return {value_text(a.key): a.key for a in anomalies if a.key is not None}
 
 
-def lists_all(result: Result, anomalies: Sequence[Anomaly]) -> bool:
+def _lists_all(result: Result, anomalies: Sequence[Anomaly]) -> bool:
     return not unclassified_count(result) and not any(each.omitted for each in anomalies)
 
 
@@ -56,16 +65,56 @@ _MIXED_WRITE_TEXTS: Final = {
 }
 
 
-def write_lines(anomaly: Anomaly) -> list[Line]:
+def write_lines(anomaly: Anomaly) -> list[Entry]:
     """State the outcome of the write in question, unless the evidence already does."""
     outcome = write_outcome_of(anomaly)
     if outcome not in _WRITE_TEXTS:
         return []
     is_stated = any(step.stated_outcome == outcome for step in anomaly.steps)
-    return [] if is_stated else [("write", _WRITE_TEXTS[outcome][0])]
+    return [] if is_stated else [Entry(Label.DETAIL, _WRITE_TEXTS[outcome][0])]
 
 
-def kinds_lines(kinds: Sequence[AnomalyKind], unclassified: int) -> list[Line]:
+def found_lines(result: Result, kinds: Sequence[AnomalyKind]) -> list[Entry]:
+    """Count the anomalies.  The brief form has one line, and the full form one more for each kind."""
+    unclassified = unclassified_count(result)
+    found = sum(kind.count for kind in kinds) + unclassified
+    keys = _keys_text(result, kinds, found)
+    total = plural(found, "anomaly", "anomalies") + keys
+    texts = [total, *_kind_texts(kinds, unclassified)]
+    full = only_in(Form.FULL, labeled(Label.FOUND, texts, len(texts)))
+    if len(kinds) == 1 and not unclassified:
+        return [Entry(Label.FOUND, _counted_title(kinds[0]) + keys, Form.BRIEF), *full]
+    names = [_counted_title(kind) for kind in kinds]
+    while len(names) > 1 and len(", ".join(names)) > _BRIEF_KINDS_WIDTH:
+        names.pop()
+    if rest := kinds[len(names) :]:
+        others = "another kind" if len(rest) == 1 else f"{len(rest)} other kinds"
+        names.append(f"{count(sum(kind.count for kind in rest))} of {others}")
+        full.append(MORE)
+    if unclassified:
+        names.append(f"{count(unclassified)} unclassified")
+    return [Entry(Label.FOUND, f"{total}: {and_list(names)}", Form.BRIEF), *full]
+
+
+def _keys_text(result: Result, kinds: Sequence[AnomalyKind], found: int) -> str:
+    anomalies = [anomaly for kind in kinds for _, anomaly in kind.examples]
+    keys = _keys_of(anomalies)
+    if not 1 < len(keys) <= found:
+        return ""
+    has_all_keys = all(anomaly.key is not None for anomaly in anomalies)
+    is_complete = has_all_keys and _lists_all(result, anomalies)
+    return f" on {'' if is_complete else 'at least '}{plural(len(keys), 'key')}"
+
+
+def _counted_title(kind: AnomalyKind) -> str:
+    """Return a text such as ``2 stale reads``, or ``2 cases of "nodes did not converge"``."""
+    title = shorten(kind.title, HEADLINE_MAX)
+    if match := _COUNTABLE.match(title):
+        return plural(kind.count, match[0]) + title[match.end() :]
+    return f'{plural(kind.count, "case")} of "{title}"'
+
+
+def _kind_texts(kinds: Sequence[AnomalyKind], unclassified: int) -> list[str]:
     """List each kind with its count, the outcomes of its writes, and its other names."""
     listed = kinds if len(kinds) <= KINDS_MAX else kinds[: KINDS_MAX - 1]
     texts = [_kind_text(kind) for kind in listed]
@@ -78,7 +127,7 @@ def kinds_lines(kinds: Sequence[AnomalyKind], unclassified: int) -> list[Line]:
         texts.append(
             f"{count(unclassified)} more, which a checker counted but did not classify"
         )
-    return labeled("kinds", texts, len(texts))
+    return texts
 
 
 def _kind_text(kind: AnomalyKind) -> str:
@@ -93,12 +142,14 @@ def _kind_text(kind: AnomalyKind) -> str:
     return "; ".join(clauses)
 
 
-def other_keys_lines(result: Result, anomalies: Sequence[Anomaly]) -> list[Line]:
-    names = [short_key(key) for key in keys_of(anomalies).values()][1:]
+def other_keys_lines(result: Result, anomalies: Sequence[Anomaly]) -> list[Entry]:
+    names = [short_key(key) for key in _keys_of(anomalies).values()][1:]
     if anomalies[0].key is None or not names:
         return []
-    has_more = not lists_all(result, anomalies) and len(names) > NAMES_MAX
+    has_more = not _lists_all(result, anomalies) and len(names) > NAMES_MAX
     noun = anomalies[0].key_noun
     if len(names) > 1:
         noun += "s"
-    return [("also", f"anomalies on {noun} {name_list(names, has_more=has_more)}")]
+    return [
+        Entry(Label.FOUND, f"further anomalies on {noun} {name_list(names, has_more=has_more)}")
+    ]

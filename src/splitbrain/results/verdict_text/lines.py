@@ -18,7 +18,7 @@ from splitbrain.results.text import (
     value_text,
     visible,
 )
-from splitbrain.results.verdict_layout import Entry, Label
+from splitbrain.results.verdict_layout import Entry, Form, Label, lay_out, select
 
 HEADLINE_WORDS_MAX: Final = 14
 """The first line has at most 15 words, and one of them is the verdict."""
@@ -37,25 +37,25 @@ KEY_MAX: Final = 40
 _WRAP_WIDTH: Final = 120
 _WRAPPED_LINES_MAX: Final = 24
 """Wrapped text gets at least as much room as ``LINES_MAX`` lines of ``LINE_MAX`` characters."""
-Line = tuple[str, str]
-"""A line of evidence: its label and its text."""
+BRIEF_STEPS_MAX: Final = 6
+"""The maximum number of lines for a fault sequence or a traceback in the brief form."""
+MORE: Final = Entry(Label.NEXT, "to see what was omitted, add --verbose", Form.BRIEF)
+"""Accompanies every shortened list.  A verdict prints it once."""
 
 
 class VerdictText(msgspec.Struct, frozen=True, kw_only=True):
-    """A verdict as it is shown to a reader.  ``str()`` returns all of its lines.
+    """A verdict as it is shown to a reader.  ``str()`` returns its full form.
 
     Attributes:
         verdict: valid, invalid or unknown.
         headline: what was found.  It has at most 15 words, including the verdict.
-        evidence: pairs of a label, such as a time or ``fault``, and a short line of text.
-        totals: the closing line, with the numbers of anomalies and operations.  It may be empty.
+        entries: the lines below the headline, in both forms.
         suspect, sequence: the node and the fault sequence that the evidence names.
     """
 
     verdict: str
     headline: str
-    evidence: tuple[tuple[str, str], ...] = ()
-    totals: str = ""
+    entries: tuple[Entry, ...] = ()
     suspect: Suspect | None = None
     sequence: str = ""
 
@@ -65,28 +65,21 @@ class VerdictText(msgspec.Struct, frozen=True, kw_only=True):
         return f"{self.verdict.upper()}: {self.headline}"
 
     @property
-    def entries(self) -> tuple[Entry, ...]:
-        """The lines below the first one, for ``lay_out``."""
-        totals = [Entry(Label.TESTED, self.totals)] if self.totals else []
-        return (*(Entry(label, text) for label, text in self.evidence), *totals)
+    def evidence(self) -> tuple[tuple[str, str], ...]:
+        """The label and the text of each line of the full form."""
+        return tuple((str(label), text) for label, text, _ in select(self.entries, Form.FULL))
 
     @property
     def details(self) -> tuple[str, ...]:
-        """The lines below the first one, indented and aligned."""
-        return (*evidence_lines(self.evidence), *filter(None, [self.totals]))
+        """The lines of the full form below the first one, indented and aligned."""
+        return tuple(lay_out(self.entries, Form.FULL))
 
     def __str__(self) -> str:
         return "\n".join((self.sentence, *self.details))
 
 
-def evidence_lines(evidence: Sequence[tuple[str, str]]) -> list[str]:
-    """Format labels and texts as indented lines with two aligned columns."""
-    width = max((len(label) for label, _ in evidence), default=0)
-    time_width = max((len(label) for label, _ in evidence if label[:1].isdigit()), default=0)
-    return [
-        f"  {label.rjust(time_width) if label[:1].isdigit() else label:{width}}  {text}"
-        for label, text in evidence
-    ]
+def evidence_lines(entries: Iterable[Entry]) -> list[str]:
+    return lay_out(entries, Form.FULL)
 
 
 _TEXT_MAX: Final = 20_000
@@ -109,13 +102,13 @@ def opening(statement: Statement, fallback: str) -> tuple[str, list[str]]:
     return fallback, list(statement.clauses)
 
 
-def labeled(label: str, texts: Iterable[str], limit: int = LINES_MAX) -> list[Line]:
+def labeled(label: str, texts: Iterable[str], limit: int = LINES_MAX) -> list[Entry]:
     """Return a group of lines of which only the first has the label."""
-    lines = [("" if number else label, text) for number, text in enumerate(texts)]
+    lines = [Entry("" if number else label, text) for number, text in enumerate(texts)]
     return elided(lines, limit)
 
 
-def wrapped(label: str, texts: Iterable[str]) -> list[Line]:
+def wrapped(label: str, texts: Iterable[str]) -> list[Entry]:
     """Return a group of lines for free-form texts.  A text that exceeds a line is wrapped."""
     lines: list[str] = []
     limit = LINES_MAX
@@ -129,21 +122,37 @@ def wrapped(label: str, texts: Iterable[str]) -> list[Line]:
     return labeled(label, lines, limit)
 
 
-def elided(lines: Sequence[Line], limit: int) -> list[Line]:
+def elided(lines: Sequence[Entry], limit: int) -> list[Entry]:
     """Drop lines from the middle, because the last ones usually hold the contradiction."""
     if len(lines) <= limit:
         return list(lines)
     head = (limit - 1) // 2
     tail = limit - 1 - head
-    gap = ("", f"... {count(len(lines) - head - tail)} more lines ...")
+    gap = Entry("", f"... {count(len(lines) - head - tail)} more lines ...")
     return [*lines[:head], gap, *lines[-tail:]]
 
 
-def printable(lines: Iterable[Line]) -> tuple[Line, ...]:
+def only_in(form: Form, lines: Iterable[Entry]) -> list[Entry]:
+    return [line._replace(form=form) for line in lines]
+
+
+def abridged(lines: Sequence[Entry], brief_limit: int, full_limit: int) -> list[Entry]:
+    """Return a list that the brief form shortens further than the full form."""
+    if len(lines) <= brief_limit:
+        return list(lines)
+    brief = only_in(Form.BRIEF, elided(lines, brief_limit))
+    return [*brief, MORE, *only_in(Form.FULL, elided(lines, full_limit))]
+
+
+def printable(lines: Iterable[Entry]) -> tuple[Entry, ...]:
     """Make each text a single line of bounded length without control characters."""
-    return tuple(
-        (label, shorten(one_line(text[:_TEXT_MAX]), LINE_MAX)) for label, text in lines if text
-    )
+    lines = list(lines)
+    entries = [
+        line._replace(text=shorten(one_line(line.text[:_TEXT_MAX]), LINE_MAX))
+        for line in lines
+        if line.text and line != MORE
+    ]
+    return (*entries, MORE) if MORE in lines else tuple(entries)
 
 
 def short_key(key: Any) -> str:

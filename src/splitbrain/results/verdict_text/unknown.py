@@ -9,11 +9,8 @@ from splitbrain.checkers.restating import declared_statement, statement_of
 from splitbrain.checkers.statement import ran_out_of
 from splitbrain.checkers.verdict import UNKNOWN, Result
 from splitbrain.results.anomalies import leaves
-from splitbrain.results.verdict_text.lines import (
-    Line,
-    opening,
-    wrapped,
-)
+from splitbrain.results.verdict_layout import Entry, Label
+from splitbrain.results.verdict_text.lines import opening, wrapped
 
 REASONS = {name: reason.meaning for name, reason in UNKNOWN_REASONS.items()}
 """The meaning of each reason for an unknown verdict."""
@@ -56,7 +53,7 @@ def meaning_of(result: Result, whole: Result) -> str:
     return REASONS.get(result.reason or "", "")
 
 
-def unknown_opening(result: Result) -> tuple[str, list[Line]]:
+def unknown_opening(result: Result) -> tuple[str, list[Entry]]:
     decider = deciding_result(result)
     reason = decider.reason or ""
     meaning = meaning_of(decider, result) or "the check was inconclusive"
@@ -64,5 +61,6 @@ def unknown_opening(result: Result) -> tuple[str, list[Line]]:
         # This is the default reason, so it does not imply that final reads are missing.
         meaning = "a checker observed too little"
     title, details = opening(statement_of(result if result.summary else decider), meaning)
-    lines = wrapped("details", details)
-    return title, lines if reason in REASONS else [("reason", reason), *lines]
+    if reason and reason not in REASONS:
+        details.insert(0, f"reason: {reason}")
+    return title, wrapped(Label.DETAIL, details)

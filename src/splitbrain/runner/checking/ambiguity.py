@@ -8,7 +8,7 @@ an error or an unused field means (see ``readings``), the file is refused.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, get_args
 
 import msgspec
@@ -54,6 +54,8 @@ class CheckedHistory(msgspec.Struct, frozen=True):
     history: History
     notes: tuple[str, ...] = ()
     clients: frozenset[str] | None = None
+    assumed: tuple[str, ...] = ()
+    """What the reader of the file assumed."""
 
 
 class _ModelCheck(msgspec.Struct, frozen=True):
@@ -134,9 +136,15 @@ def check_recorded(
     if model_check.takes_initial and "initial" not in options.model_options():
         result = with_initial_hint(result, outcome.history, options.fields, recheck)
     notes = outcome.notes
-    if result.verdict != VALID:  # only a valid verdict lists its assumptions
-        notes += tuple(f"assumed: {text}" for text in remarks.assumed)
-    return msgspec.structs.replace(outcome, result=result, notes=notes, clients=remarks.clients)
+    if result.verdict != VALID:  # only a valid result has these assumptions
+        notes += tuple(assumptions_note([text]) for text in remarks.assumed)
+    return msgspec.structs.replace(
+        outcome, result=result, notes=notes, clients=remarks.clients, assumed=remarks.assumed
+    )
+
+
+def assumptions_note(assumed: Sequence[str]) -> str:
+    return f"assumed: {'; '.join(assumed)}"
 
 
 def _check_nil_reads(

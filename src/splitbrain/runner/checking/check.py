@@ -29,7 +29,7 @@ from splitbrain.checkers.linearizable.model_contract import with_contract
 from splitbrain.checkers.observations import unchecked
 from splitbrain.checkers.result_text import unknown
 from splitbrain.checkers.statement import ran_out_of
-from splitbrain.checkers.verdict import Result
+from splitbrain.checkers.verdict import VALID, Result
 from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.nesting import decode_json, reject_deep_nesting
@@ -75,13 +75,15 @@ from splitbrain.results.stored_sweeps import (
     read_sweep,
     sweep_result,
 )
-from splitbrain.results.text import visible
+from splitbrain.results.sweeps import repeat_step
+from splitbrain.results.verdict_layout import Entry, Form, lay_out
 from splitbrain.results.verdict_text import verdict_text
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.catalog import Catalog, Parts, parts_of
 from splitbrain.runner.checking.ambiguity import (
     TRANSACTIONS,
     CheckedHistory,
+    assumptions_note,
     check_recorded,
     make_model_check,
 )
@@ -114,7 +116,13 @@ _last_history: list[object] = []
 
 
 class Checked(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of checking one path. ``sentence`` and ``details`` are the lines of its verdict."""
+    """The result of checking one path.
+
+    Attributes:
+        sentence, details: the lines of the full verdict.
+        entries: the lines below the headline in both forms. A sweep has only ``details``.
+        assumed: the assumptions that the verdict states.
+    """
 
     path: Path
     result: Result
@@ -125,6 +133,16 @@ class Checked(msgspec.Struct, frozen=True, kw_only=True):
     notes: tuple[str, ...] = ()
     details: tuple[str, ...] = ()
     footprint: Footprint | None = None
+    entries: tuple[Entry, ...] = ()
+    assumed: tuple[str, ...] = ()
+
+    @property
+    def further_notes(self) -> list[str]:
+        """The notes that do not repeat a line of the verdict."""
+        stated = {*self.assumed, *(assumptions_note([text]) for text in self.assumed)}
+        if self.assumed:
+            stated.add(assumptions_note(self.result.assumed))
+        return [note for note in self.notes if note not in stated]
 
 
 def check(
@@ -305,6 +323,7 @@ def _unread_result(
         result=result,
         sentence=text.sentence,
         details=text.details,
+        entries=text.entries,
         operations=0,
         notes=tuple(notes),
     )
@@ -438,6 +457,8 @@ def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float
         result=with_suspect(result, text.suspect),
         sentence=text.sentence,
         details=text.details,
+        entries=text.entries,
+        assumed=result.assumed if result.verdict == VALID else (),
         operations=run.operations,
         spec=run.spec,
         seconds=run.seconds,
@@ -457,9 +478,8 @@ def _check_sweep(path: Path, options: CheckOptions) -> Checked:
     if is_sweep(path):
         record = read_sweep(path)
         result, seconds = sweep_result(record, path), record.seconds
-        if record.repeat_command:
-            details = (*result.details, f"repeat  {visible(record.repeat_command)}")
-            result = msgspec.structs.replace(result, details=details)
+        details = (*result.details, *lay_out([repeat_step(record)], Form.FULL))
+        result = msgspec.structs.replace(result, details=details)
     else:
         run = read_run(path)
         result, seconds, notes = attempt_result(run), run.seconds, run.notes
@@ -760,12 +780,15 @@ def _conclude(
         _last_history[:] = history, _last_history
     _write_report(history, result, path, options)
     result_notes = _result_notes(result, _file_model(options.model, catalog))
-    text = verdict_text(result, history)
+    assumed = tuple(dict.fromkeys((*result.assumed, *outcome.assumed)))
+    text = verdict_text(msgspec.structs.replace(result, assumed=assumed), history)
     return Checked(
         path=path,
         result=result,
         sentence=text.sentence,
         details=text.details,
+        entries=text.entries,
+        assumed=assumed,
         operations=operation_count(history),
         notes=(*notes, *outcome.notes, *result_notes),
         footprint=footprint_of(history, outcome.clients),
@@ -797,10 +820,6 @@ def _has_structured_values(model: str | None, catalog: Catalog) -> bool:
     return file_model is not None and file_model.has_structured_values
 
 
-def assumptions_note(result: Result) -> str:
-    return f"assumed: {'; '.join(result.assumed)}"
-
-
 def _result_notes(result: Result, file_model: type[FileModel] | None) -> tuple[str, ...]:
     """Return notes on what the model inferred and, for transactions, on which levels hold."""
     if file_model is not None:
@@ -811,7 +830,7 @@ def _result_notes(result: Result, file_model: type[FileModel] | None) -> tuple[s
     levels = f"holds: {holding or 'no level'}" + (
         f"; does not hold: {ruled_out}" if ruled_out else ""
     )
-    notes = (levels, assumptions_note(result))
+    notes = (levels, assumptions_note(result.assumed))
     missing = result.stats.get("missing_writes")
     if missing is None or (not missing and unchecked(result)):
         return notes

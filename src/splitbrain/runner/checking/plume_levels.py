@@ -61,7 +61,9 @@ def check_with_sessions(
     result = outcome.result
     if "holds" in result.stats:
         result = _without_real_time_levels(result)
-    return CheckedHistory(result, outcome.history, (*notes, *outcome.notes))
+    return CheckedHistory(
+        result, outcome.history, (*notes, *outcome.notes), assumed=outcome.assumed
+    )
 
 
 def _check_by_neighbors(level: str, check_level: _CheckLevel) -> CheckedHistory:

@@ -133,7 +133,7 @@ def test_shrinking_names_the_lines_of_a_race():
     assert search.use_script()
     search.drop_stalls()
     output = str(search.run)
-    race = r"race +on n1, thread \d+ was stopped at stores.py:\d+ in put while .*stores.py:\d+ in get"
+    race = r"race: on n1, thread \d+ was stopped at stores.py:\d+ in put while .*stores.py:\d+ in get"
     assert re.search(race, output), output
 
 
