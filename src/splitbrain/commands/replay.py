@@ -8,13 +8,13 @@ from pathlib import Path
 import click
 import msgspec
 
-from splitbrain.commands.flags import JSON, LOAD, RUN, STORE
+from splitbrain.commands.flags import JSON, LOAD, RUN, STORE, VERBOSE
 from splitbrain.commands.help import Command
 from splitbrain.commands.output import exit_with, print_finished, sweep_row
 from splitbrain.env.platforms import LINUX_AND_MACOS
 from splitbrain.errors import CannotError, RequestError
 from splitbrain.results.text import plural, visible
-from splitbrain.results.verdict_layout import Entry, Label
+from splitbrain.results.verdict_layout import Entry, Form, Label
 
 
 @click.command(
@@ -39,9 +39,10 @@ from splitbrain.results.verdict_layout import Entry, Label
 )
 @STORE
 @LOAD
+@VERBOSE
 @JSON
 def command(
-    run: Path, pdb: str | None, store: Path, load: tuple[str, ...], as_json: bool
+    run: Path, pdb: str | None, store: Path, load: tuple[str, ...], verbose: bool, as_json: bool
 ) -> None:
     """Repeat the stored run in the directory RUN, and compare the results.
 
@@ -63,7 +64,8 @@ def command(
             raise RequestError("--load does not apply to a sweep, which has its own command")
         source = click.get_current_context().get_parameter_source("store")
         is_default = source is click.core.ParameterSource.DEFAULT
-        exit_with(_replay_attempt(run, None if is_default else store, as_json=as_json))
+        chosen_store = None if is_default else store
+        exit_with(_replay_attempt(run, chosen_store, verbose=verbose, as_json=as_json))
     if as_json and pdb is not None:
         raise click.UsageError(
             "--pdb cannot be combined with --json, because both use standard output"
@@ -74,7 +76,12 @@ def command(
         click.echo(msgspec.json.encode(replayed.output))
     elif replayed.finished is not None:
         comparison = f"the stored run was {replayed.before}, and this replay is {replayed.now}"
-        print_finished(replayed.finished, more=[Entry(Label.DETAIL, comparison)])
+        print_finished(
+            replayed.finished,
+            Form.of(verbose=verbose),
+            [Entry(Label.DETAIL, comparison)],
+            verbose_flag="--verbose",
+        )
     elif difference is None:
         more = f" ({replayed.partial})" if replayed.partial else ""
         extent = "except for the wording of messages" if replayed.reworded else "byte for byte"
@@ -92,7 +99,7 @@ def command(
     exit_with(0 if replayed.outcome == "same" else 1)
 
 
-def _replay_attempt(path: Path, store: Path | None, *, as_json: bool) -> int:
+def _replay_attempt(path: Path, store: Path | None, *, verbose: bool, as_json: bool) -> int:
     """Repeat an attempt of a sweep, and return the exit code of its verdict."""
     from splitbrain.campaigns.sweep.replay import repetition_of, run_pytest, run_sweep_command
     from splitbrain.results.stored_sweeps import read_sweep
@@ -102,8 +109,8 @@ def _replay_attempt(path: Path, store: Path | None, *, as_json: bool) -> int:
     click.echo(f"repeat  {visible(shlex.join(repetition.words))}", err=as_json)
     click.echo(f"in      {visible(str(repetition.directory or Path.cwd()))}", err=as_json)
     if not repetition.is_pytest:
-        return run_sweep_command(repetition, store, as_json=as_json)
-    directory = run_pytest(repetition, store, as_json=as_json)
+        return run_sweep_command(repetition, store, verbose=verbose, as_json=as_json)
+    directory = run_pytest(repetition, store, verbose=verbose, as_json=as_json)
     record = read_sweep(directory)
     if as_json:
         click.echo(msgspec.json.encode(sweep_row(record, directory)))

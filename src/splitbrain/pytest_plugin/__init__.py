@@ -546,7 +546,8 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
                     if name == "splitbrain_verdict":
                         counts[value] += 1
                     elif name == "splitbrain_sweep" and (report.passed or is_dry_run):
-                        terminalreporter.write_line(f"splitbrain: {report.nodeid}\n{value}")
+                        verdict = getattr(report, "splitbrain_printed", value)
+                        terminalreporter.write_line(f"splitbrain: {report.nodeid}\n{verdict}")
                     elif name == "splitbrain_seed":
                         has_seeds = True
                     elif name == "splitbrain_note":

@@ -161,11 +161,15 @@ def _is_repeat_command(words: Sequence[str]) -> bool:
     return False
 
 
-def run_sweep_command(repetition: Repetition, store: Path | None, *, as_json: bool) -> int:
+def run_sweep_command(
+    repetition: Repetition, store: Path | None, *, verbose: bool, as_json: bool
+) -> int:
     """Run ``splitbrain sweep``, which prints its own verdict, and return its exit code."""
     arguments = ["-P", "-m", *repetition.words]
     if store is not None:
         arguments.append(f"--results-dir={store.absolute()}")
+    if verbose:
+        arguments.append("--verbose")
     if as_json:
         arguments.append("--json")
     status = _run_python(arguments, repetition.directory, None)
@@ -174,7 +178,9 @@ def run_sweep_command(repetition: Repetition, store: Path | None, *, as_json: bo
     return status
 
 
-def run_pytest(repetition: Repetition, store: Path | None, *, as_json: bool) -> Path:
+def run_pytest(
+    repetition: Repetition, store: Path | None, *, verbose: bool, as_json: bool
+) -> Path:
     """Run pytest, and return the directory of the new sweep.
 
     pytest's exit code does not distinguish between verdicts, so this reads its JUnit report.
@@ -187,6 +193,8 @@ def run_pytest(repetition: Repetition, store: Path | None, *, as_json: bool) -> 
         arguments = ["-m", *repetition.words, f"--junitxml={junit}"]
         if store is not None:
             arguments.append(f"--splitbrain-results-dir={store.absolute()}")
+        if verbose:
+            arguments.append("-v")
         output = sys.stderr.fileno() if as_json else None
         status = _run_python(arguments, repetition.directory, output)
         if directory := _sweep_in_junit(junit):
