@@ -9,7 +9,7 @@ from splitbrain.checkers.observations import unchecked
 from splitbrain.checkers.restating import statement_of
 from splitbrain.checkers.runs.plays import PlayRecord
 from splitbrain.checkers.runs.saturation import saturation_of
-from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result
+from splitbrain.checkers.verdict import ACKNOWLEDGED, INVALID, UNKNOWN, VALID, Anomaly, Result
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.history.op import Op
 from splitbrain.results.anomalies import findings, pick
@@ -90,9 +90,10 @@ def verdict_text(
     if lead is not None:
         bands = with_leaders(bands, events, nodes)
         lines += anomaly_lines(anomalies[0], history)
-        # In the full form, the list of kinds states the outcome if all writes share it.
-        form = Form.BOTH if len(lead.writes) > 1 else Form.BRIEF
-        lines += only_in(form, write_lines(anomalies[0]))
+        if len(lead.writes) > 1:
+            lines += write_lines(anomalies[0])
+        elif lead.writes != (ACKNOWLEDGED,):  # the full form has it in the list of kinds
+            lines += only_in(Form.BRIEF, write_lines(anomalies[0]))
         lines += level_lines(anomalies[0])
         plays = plays_of(history) if spec and spec.sequences else ()
         suspect = Suspects(result, history, spec, bands).of_anomaly(anomalies[0])

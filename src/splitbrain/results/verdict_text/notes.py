@@ -83,7 +83,9 @@ def _sequence_counts(stats: Mapping[str, Any]) -> dict[str, str]:
         counts["played"] = plural(len(played), "fault sequence")
     if (incomplete := stats.get("incomplete_sequences")) and not stats.get("never_sent"):
         sequences = plural(len(incomplete), "fault sequence")
-        counts["incomplete"] = f"{sequences} did not complete: {name_list(list(incomplete))}"
+        counts["incomplete"] = (
+            f"{sequences} that did not complete, such as {next(iter(incomplete))}"
+        )
     return counts
 
 
