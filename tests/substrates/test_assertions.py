@@ -553,7 +553,7 @@ def test_a_hunt_lists_the_assertions_that_were_never_met(tool):  # noqa: F811
     )
     output = json.loads(done.stdout)
     assert (list(output["places"]), output["never_reached"]) == (["started"], ["split vote"])
-    assert "never met  sometimes('split vote') at" in done.stderr
+    assert "no run has met the assertion sometimes('split vote') at" in done.stderr
     assert "split vote" in (tool.directory / "store/hunt/index.html").read_text()
 
 

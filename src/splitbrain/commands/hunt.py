@@ -1,4 +1,4 @@
-"""``splitbrain hunt``: runs randomized tests, and prints the progress and the findings."""
+"""``splitbrain hunt``: runs randomized tests, and prints the progress and the verdict."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from splitbrain.commands.flags import (
     MINUTES,
     SHRINK,
     STORE,
+    VERBOSE,
     setting_option,
 )
 from splitbrain.commands.help import VERDICT_EXIT_CODES, Command
@@ -73,7 +74,7 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
             "--nemesis-interval", "--sequence", "--level", "--check", "--stop-on-anomaly",
         ),
         "Existing clusters and hosts": EXISTING_NODES_FLAGS,
-        "Output": ("--directory", "--results-dir", "--json"),
+        "Output": ("--directory", "--results-dir", "--verbose", "--json"),
     },
     exit_codes={
         0: "No failure was found, apart from known findings.",
@@ -133,10 +134,12 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
 @_test_settings
 @STORE
 @LOAD
+@VERBOSE
 @JSON
 def command(
     workloads: tuple[str, ...],
     as_json: bool,
+    verbose: bool,
     dask: str | None,
     jobs: int | None,
     minutes: float,
@@ -214,7 +217,7 @@ def command(
         raise RequestError("--dask cannot be used with a Compose file. Remove --dask")
     system = target.configuration(ConfigurationChoice(0)).system
     print_default_system_note(catalog, system, err=True)
-    screen = Screen(as_json=as_json, shows_verdict=first)
+    screen = Screen(as_json=as_json, verbose=verbose)
     if target.simulated:
         for reason in why_slow():
             click.echo(f"note: {reason}", err=True)
@@ -228,32 +231,20 @@ def command(
         click.echo(f"note: {note}", err=True)
     outcome = run_hunt(target, request, catalogs, screen, jobs=jobs, dask=dask)
     screen.end(request, outcome, target.places, system)
-    if target.real is not None and not (outcome.own.runs or outcome.interrupted):
-        screen.complain("no run finished within the time limit. Raise --minutes")
-    if outcome.unsupported:
-        screen.complain(f"the hunt stopped early: {outcome.unsupported}")
-    if outcome.lost_scheduler:
-        screen.complain(
-            f"the hunt ended early, because the connection to the Dask scheduler {dask} was "
-            "lost"
-        )
     exit_with(worst_exit([outcome.exit_code, 4 if outcome.lost_scheduler else 0]))
 
 
 class Screen(LiveScreen):
-    """Prints the progress and the findings of a hunt.
+    """Prints the progress of a hunt on stderr, and then its verdict."""
 
-    Args:
-        shows_verdict: whether to print the whole verdict of a finding after its follow-up, instead
-            of its first lines at once.
-    """
-
-    def __init__(self, *, as_json: bool, shows_verdict: bool = False) -> None:
+    def __init__(self, *, as_json: bool, verbose: bool = False) -> None:
         super().__init__(as_json=as_json, interval_s=_PROGRESS_S)
-        self._shows_verdict = shows_verdict
+        self._verbose = verbose
         self._announced: set[str] = set()
+        self._seconds = 0.0
 
     def progress(self, figures: HuntFigures) -> None:
+        self._seconds = figures.seconds
         for finding in figures.followed:
             if finding.key not in self._announced:
                 self._announced.add(finding.key)
@@ -261,26 +252,16 @@ class Screen(LiveScreen):
         self.live.show(figures_text(figures), figures.seconds)
 
     def announce(self, finding: Finding) -> None:
-        """Print a finding before it is reproduced and shrunk."""
-        from splitbrain.results.hunt_entries import damage_text
-
-        lines = [f"found      {finding.key}: {damage_text(finding)}"]
-        if not self._shows_verdict:
-            lines += finding.steps
-        if finding.directory:
-            lines.append(f"  report   {finding.directory}/report.html")
-        self._print("\n".join(lines))
+        """Name a finding before it is reproduced and shrunk."""
+        report = f" ({finding.directory}/report.html)" if finding.directory else ""
+        self._log(f"found {finding.key}{report}")
 
     def finding(self, finding: Finding) -> None:
-        if finding.gone:
-            self._print(f"gone       {finding.key} no longer reproduces")
-        elif finding.key not in self._announced:
-            return
-        elif finding.merged_into:
-            self._print(f"merged     {finding.key} belongs to {finding.merged_into}")
-        elif self._shows_verdict:
-            self._shows_verdict = False  # runs in progress may add further findings
-            self._print("\n".join(("", finding.sentence, *finding.details)))
+        if finding.merged_into and finding.key in self._announced:
+            self._log(f"merged {finding.key} into {finding.merged_into}")
+
+    def _log(self, text: str) -> None:
+        self.live.print(f"{_clock(self._seconds)}  {text}")
 
     def end(
         self,
@@ -289,55 +270,22 @@ class Screen(LiveScreen):
         coverage_points: Sequence[str],
         program: str = "",
     ) -> None:
-        """Print the summary of the whole hunt. ``program`` is the name of the system."""
-        from splitbrain.results.hunt_entries import entry_of
-        from splitbrain.results.hunt_text import (
-            client_crash_lines,
-            entry_lines,
-            known_lines,
-            tried_lines,
-            undecided_lines,
-            unmet_lines,
-            unreached_lines,
-            unsettled_lines,
-            untested_lines,
-        )
+        """Print the verdict of the whole hunt. ``program`` is the name of the system."""
+        from splitbrain.campaigns.hunt.summary.composition import verdict_lines
         from splitbrain.results.json_encoding import encode_json
+        from splitbrain.results.verdict_layout import Form
 
-        knowledge = outcome.own
-        entries = [entry_of(finding, request.directory) for finding in outcome.findings]
-        unsettled = [entry_of(finding, request.directory) for finding in outcome.unsettled]
         output = hunt_output(request, outcome, coverage_points, program)
-        if knowledge.findings:
-            self._print("")
-        noun = "new finding" if outcome.known_findings else "finding"
-        self._print(f"{_effort_text(knowledge)}: {plural(len(entries), noun)}")
-        for line in (
-            *(line for entry in entries for line in entry_lines(entry)),
-            *known_lines(outcome.known_findings),
-            *unsettled_lines(unsettled),
-            *untested_lines(output),
-            *unreached_lines(output),
-            *client_crash_lines(output),
-        ):
-            self._print(line)
-        for reason, tally in knowledge.undecided.items():
-            self._print("\n".join(undecided_lines(reason, tally.runs)))
-        if runs := _coverage(outcome.total, coverage_points, program):
-            reached = sum(map(bool, runs.values()))
-            self._print(f"coverage   {reached} of {len(runs)} coverage points reached so far")
-        if code := outcome.total.code.get(program):
-            for line in unmet_lines(code.unmet_conditions):
-                self._print(line)
-        if outcome.nondeterminism:
-            self._print(f"warning    {outcome.nondeterminism.splitlines()[0]}")
-        for line in tried_lines(output):
-            self._print(line)
-        if outcome.total.runs > knowledge.runs:
-            self._print(f"all hunts  {_effort_text(outcome.total)}")
-        if outcome.page is not None:
-            self._print(f"page       {outcome.page}")
-        self._print(f"directory  {request.directory}, seed {request.seed}")
+        code = outcome.total.code.get(program)
+        lines = verdict_lines(
+            request,
+            outcome,
+            output,
+            Form.of(verbose=self._verbose),
+            coverage=_coverage(outcome.total, coverage_points, program),
+            unmet=code.unmet_conditions if code else (),
+        )
+        self._print("\n".join(lines))
         if self._json:
             click.echo(encode_json(output))
 
@@ -349,13 +297,6 @@ def _coverage(
     reached = {name: tally.runs for name, tally in knowledge.places.items()}
     code = knowledge.code[program].runs if program in knowledge.code else {}
     return {name: reached.get(name, 0) for name in coverage_points} | code
-
-
-def _effort_text(knowledge: HuntTotals) -> str:
-    return (
-        f"{plural(knowledge.runs, 'run')} ({duration_text(knowledge.simulated_s)} of test "
-        f"time, {duration_text(knowledge.processor_s)} of CPU time)"
-    )
 
 
 def hunt_output(
@@ -412,12 +353,16 @@ def figures_text(figures: HuntFigures) -> str:
     >>> figures_text(HuntFigures(seconds=75, runs=120, simulated_s=4000, places=31, findings=1))
     '  1:15  120 runs (1 h 6 min of test time), 31 coverage points, 1 finding'
     """
-    minutes, seconds = divmod(int(figures.seconds), 60)
     counts = {"coverage point": figures.places, "fault": figures.faults}
     coverage = "".join(f"{plural(count, noun)}, " for noun, count in counts.items() if count)
     effort = f" ({duration_text(figures.simulated_s)} of test time), {coverage}"
     return (
-        f"{minutes:3}:{seconds:02}  {plural(figures.runs, 'run')}"
+        f"{_clock(figures.seconds)}  {plural(figures.runs, 'run')}"
         f"{', ' if figures.step else effort}{plural(figures.findings, 'finding')}"
         f"{f'; {figures.step}' if figures.step else ''}"
     )
+
+
+def _clock(elapsed_s: float) -> str:
+    minutes, seconds = divmod(int(elapsed_s), 60)
+    return f"{minutes:3}:{seconds:02}"

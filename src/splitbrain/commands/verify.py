@@ -71,8 +71,8 @@ class _Screen(LiveScreen):
         super().__init__(as_json=as_json)
         self._start_s = time.monotonic()
 
-    def note(self, label: str, text: str) -> None:
-        self._print(f"{label:8}{visible(text)}")
+    def note(self, text: str) -> None:
+        self.live.print(f"note: {visible(text)}")
 
     def progress(self, text: str) -> None:
         elapsed_s = time.monotonic() - self._start_s

@@ -1,4 +1,4 @@
-"""The summary of one finding, which a hunt prints and its page shows as a row of a table."""
+"""The texts that describe one finding, in the verdict of a hunt and on its page."""
 
 from __future__ import annotations
 
@@ -57,13 +57,12 @@ def entry_of(finding: Finding, hunt: Path, *, is_known: bool = False) -> Entry:
         )
         if not (is_settled and (finding.test or diagnosis)):
             next_command = shlex.join(("splitbrain", "shrink", argument))
-    others = (name for name in finding.pattern.symptoms if name != finding.symptom)
     return Entry(
         name=finding.key,
         damage=damage_text(finding),
-        also=", ".join(map(_symptom_text, others)),
+        also=symptoms_text(finding),
         cause=cause,
-        rate=_rate_text(finding),
+        rate=rate_text(finding),
         report=finding.directory and f"{finding.directory}/report.html",
         test=finding.test,
         next_command=next_command,
@@ -79,12 +78,18 @@ def damage_text(finding: Finding) -> str:
     return visible(shorten(headline, _DAMAGE_MAX))
 
 
+def symptoms_text(finding: Finding) -> str:
+    """List the symptoms other than the first."""
+    others = (name for name in finding.pattern.symptoms if name != finding.symptom)
+    return ", ".join(map(_symptom_text, others))
+
+
 def _symptom_text(symptom: str) -> str:
     kind, _, message = symptom.partition(": ")
     return visible(f"{title_of(kind)} ({message})" if message else title_of(kind))
 
 
-def _rate_text(finding: Finding) -> str:
+def rate_text(finding: Finding) -> str:
     counts = finding.repetitions
     seen = f"seen in {plural(finding.runs, 'run')}"
     if not counts.tried:

@@ -17,6 +17,7 @@ form is for terminals. Its *full* form is for ``--verbose``, reports, JSON and J
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Iterable
 from enum import Enum, StrEnum
 from typing import Final, NamedTuple
@@ -73,6 +74,19 @@ class Entry(NamedTuple):
 
 _WIDTH: Final = max(map(len, Label))
 _AFTER_EVIDENCE: Final = list(Label)[list(Label).index(Label.TESTED) :]
+_PARAGRAPH_WIDTH: Final = 120 - (2 + _WIDTH + 2)
+
+
+def paragraph(label: str, text: str, form: Form = Form.BOTH) -> list[Entry]:
+    """Break prose into entries whose lines have at most 120 characters."""
+    lines = textwrap.wrap(
+        text, _PARAGRAPH_WIDTH, break_long_words=False, break_on_hyphens=False
+    )
+    return [Entry("" if number else label, line, form) for number, line in enumerate(lines)]
+
+
+def is_evidence(label: str) -> bool:
+    return label not in _AFTER_EVIDENCE
 
 
 def select(entries: Iterable[Entry], form: Form) -> list[Entry]:
@@ -92,7 +106,7 @@ def select(entries: Iterable[Entry], form: Form) -> list[Entry]:
 
 
 def _rank(label: str) -> int:
-    return _AFTER_EVIDENCE.index(Label(label)) if label in _AFTER_EVIDENCE else -1
+    return -1 if is_evidence(label) else _AFTER_EVIDENCE.index(Label(label))
 
 
 def lay_out(entries: Iterable[Entry], form: Form) -> list[str]:

@@ -181,7 +181,8 @@ def test_a_hung_run_is_stopped_before_the_time_limit(tmp_path, monkeypatch, caps
     )
     result = hunt(tmp_path, plugin(tmp_path, "await ignore_cancellation()", lies=False))
     assert (result.findings, result.exit_code) == ((), 3)
-    assert "could confirm this failure: the run made no progress" in capsys.readouterr().err
+    Screen(as_json=False).end(execution.HuntRequest(directory=tmp_path), result, ())
+    assert "no time to confirm: the run made no progress" in capsys.readouterr().out
 
 
 @pytest.mark.deep

@@ -131,10 +131,10 @@ def test_hunt_writes_its_page_but_does_not_overwrite_a_foreign_one(tmp_path, inv
     words = ("hunt", "register", "--minutes", "0.001", "--jobs", "1", "--directory", tmp_path)
     page = tmp_path / "index.html"
     result = invoke(*words)
-    assert f"page       {page}" in result.output
+    assert f"report     {page}" in result.output
     assert "Hunts: 0 findings" in page.read_text()
 
     page.write_text("mine")
     result = invoke(*words)
     assert "was not created by splitbrain" in result.output
-    assert ("page       " in result.output, page.read_text()) == (False, "mine")
+    assert ("  report     " in result.output, page.read_text()) == (False, "mine")

@@ -8,6 +8,7 @@ import json
 import re
 import shlex
 import signal
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -208,19 +209,13 @@ def test_first_failure_of_a_cause_is_rerun_and_shrunk(tmp_path: Path) -> None:
 def test_a_finding_is_printed_before_its_rerun_starts(tmp_path, capsys) -> None:
     class Printing(Scripted):
         def start(self, task):
-            print(type(task).__name__)
+            print(type(task).__name__, file=sys.stderr)
             super().start(task)
 
-    hunt(
-        tmp_path,
-        Printing({1: STALE}),
-        watcher=Screen(as_json=False, shows_verdict=True),
-        first=True,
-    )
-    order = re.findall(
-        r"^(Run|Shrink|Report|seed|found)", capsys.readouterr().out, re.MULTILINE
-    )
-    assert order == ["Run", "found", "Run", "Shrink", "Report", "seed"]
+    hunt(tmp_path, Printing({1: STALE}), watcher=Screen(as_json=False), first=True)
+    out, err = capsys.readouterr()
+    order = re.findall(r"\b(Run|Shrink|Report|found)\b", err)
+    assert (order, out) == (["Run", "found", "Run", "Shrink", "Report"], "")
 
 
 class Slow(Scripted):
@@ -276,13 +271,13 @@ def test_summary_includes_the_totals_of_earlier_hunts(
     summaries = []
     for _ in range(2):
         hunt_result, _ = hunt(tmp_path, Scripted({}))
-        Screen(as_json=False).end(
+        Screen(as_json=False, verbose=True).end(
             HuntRequest(directory=tmp_path), hunt_result, ["leader-changed"]
         )
         summaries.append(capsys.readouterr().out)
     assert summaries[0].splitlines()[0] == summaries[1].splitlines()[0]
     assert "all hunts" not in summaries[0]
-    assert f"all hunts  {2 * hunt_result.own.runs} runs" in summaries[1]
+    assert f"all hunts in this directory: {2 * hunt_result.own.runs} runs" in summaries[1]
 
 
 def test_finding_that_does_not_reproduce_is_kept_but_not_shrunk(tmp_path: Path) -> None:

@@ -85,7 +85,7 @@ def test_a_run_with_the_symptoms_of_two_findings_merges_them(tmp_path, capsys):
     assert (merged.id, stale.id) == ("minitikv-divergence", "minitikv-stale-read")
     assert (merged.signature.symptoms, merged.runs) == (("divergence", "lost-write"), 4)
     assert hunt_finding(str(tmp_path / "minitikv-lost-write"), tmp_path)[1].id == merged.id
-    labels = [line.split()[0] for line in capsys.readouterr().out.splitlines()]
+    labels = [line.split()[1] for line in capsys.readouterr().err.splitlines()]
     assert (labels.count("found"), labels.count("merged")) == (3, 1)
 
 

@@ -94,7 +94,7 @@ def test_a_hunt_continues_after_a_run_that_uses_too_much_cpu_time(tmp_path):
     code, output = hunt(tmp_path, busy, "--nodes=3", "--option=sim-watchdog-s=0.5")
     assert code == 1, output
     assert "a run was abandoned: node n" in output
-    assert "1 run: the program used too much CPU time" in output
+    assert "had no verdict: the program used too much CPU time" in output
     assert "not deterministic" not in output
 
 

@@ -344,4 +344,4 @@ def test_a_hunt_on_endpoints_skips_a_workload_that_the_client_program_rejects(to
     assert completed.returncode == 3, completed.stderr
     assert "testing client-program" in completed.stderr
     assert "skipping the workload append" in completed.stderr
-    assert "1 run: vacuous" in completed.stdout
+    assert "had no verdict: too few operations succeeded" in completed.stdout

@@ -55,8 +55,5 @@ def test_plays_crash_points_and_omissions_are_listed(tmp_path, capsys, monkeypat
     point = row["sequences"]["crash-while-writing"]["crash_points"][-1]
     for text in (problem, point, faults["clock"], workloads["append"], NOT_REACHED):
         assert text in (tmp_path / "index.html").read_text()
-    assert "no play of hopeless counted" in " ".join(err.split())
-    labels = [line[:10].strip() for line in err.splitlines()]
-    assert labels.index("untried") < labels.index("tried")
-    assert labels[labels.index("left out") + 1] == "page"
+    assert "  untested   the sequence hopeless, which started but never completed" in err
     assert Records(tmp_path).read().sequences[spec.system]["hopeless"].plays == 1

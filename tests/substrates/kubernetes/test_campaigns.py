@@ -58,11 +58,13 @@ def test_hunt_finds_the_lost_writes_of_asynchronous_patroni(patroni, command, tm
     settings = settings_of(patroni, "postgres", "postgresql://app@postgres-primary/app")
     flags = [f"--{name}={value}" for name, value in settings.items()]
     argv = [sys.executable, "-m", "splitbrain", "hunt", "--seed=1", "--minutes=6", *flags]
-    with subprocess.Popen(argv, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as hunt:
+    with subprocess.Popen(
+        argv, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    ) as hunt:
         output = ""
         for line in hunt.stdout:
             output += line
-            if line.startswith("found") and "lost" in line:
+            if "  found " in line and "lost" in line:
                 break
         hunt.terminate()
         output += hunt.stdout.read()
@@ -77,9 +79,11 @@ def test_hunt_finds_the_lost_writes_of_asynchronous_patroni(patroni, command, tm
 
 def test_a_hunt_without_findings_states_its_limits(beacons, command):
     flags = beacons.flags(nemesis="partition", time_limit=4, minutes=0.8)
-    hunt = command("splitbrain", "hunt", "register", *flags, "--nemesis-interval=1")
+    hunt = command(
+        "splitbrain", "hunt", "register", *flags, "--nemesis-interval=1", "--verbose"
+    )
     assert "no failover was observed" in hunt.stdout
-    assert hunt.stderr.count("assumed: the pods reach each other directly") == 1
+    assert hunt.stdout.count("the pods reach each other directly") == 1
 
 
 def test_hunt_starts_no_run_without_permissions_or_ready_pods(
@@ -100,7 +104,7 @@ def test_hunt_starts_no_run_without_permissions_or_ready_pods(
         assert permission in error
 
     beacons.kubectl("scale", "statefulset", "beacon", "--replicas=4")  # it has no volume
-    error = command(*hunt, "--option=ready-seconds=1", exit_code=4).stderr
+    error = command(*hunt, "--option=ready-seconds=1", exit_code=4).stdout
     assert "the cluster is not ready after 1 s, because the pod beacon-3" in error
     assert not (tmp_path / "store/hunt/runs").exists()
 

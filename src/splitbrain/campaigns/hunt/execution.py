@@ -28,7 +28,7 @@ from splitbrain.campaigns.hunt.planning.chooser import Chooser, ConfigurationCho
 from splitbrain.campaigns.hunt.planning.configurations import Target
 from splitbrain.campaigns.hunt.planning.untried import untried
 from splitbrain.campaigns.hunt.request import HuntFigures, HuntReporter, HuntRequest, HuntResult
-from splitbrain.campaigns.hunt.tracking.counting import totals_of, warnings_of
+from splitbrain.campaigns.hunt.tracking.counting import limits_of, totals_of, warnings_of
 from splitbrain.campaigns.hunt.tracking.follow_ups import FollowUps
 from splitbrain.campaigns.hunt.tracking.lasting_nodes import LastingNodesPolicy
 from splitbrain.campaigns.hunt.tracking.policies import (
@@ -55,7 +55,9 @@ from splitbrain.contracts.substrate_capabilities import InspectsLastingNodes, La
 from splitbrain.env.native_crash import CLIENT_PROGRAM_ADVICE
 from splitbrain.env.signals import Signals
 from splitbrain.errors import HostError, SplitbrainError
+from splitbrain.results.findings.damage import without_numbers
 from splitbrain.results.hunts import Finding
+from splitbrain.results.verdict_layout import Entry
 from splitbrain.runner.bundled_substrates import substrate_with
 from splitbrain.runner.pool import jobs_here
 from splitbrain.runner.result import RunResult
@@ -212,6 +214,8 @@ class Hunt:
         self._running_tasks: dict[int, Task] = {}
         self._plan_steps: dict[int, str] = {}
         """The ``ConfigurationChoice.step`` of each unfinished run, by the number of its task."""
+        self._limits: dict[str, Entry] = {}
+        """The limits of the runs, by their text without its numbers."""
         self._follow_ups = FollowUps(self._state, self._policy)
         self._triage = Triage(
             self._state,
@@ -259,6 +263,7 @@ class Hunt:
             unconfirmed=tuple(self._policy.unconfirmed()),
             unsettled=self._triage.unsettled,
             known=frozenset(self._state.own.findings.keys() - self._triage.new),
+            limits=tuple(self._limits.values()),
         )
 
     def _finish(self) -> None:
@@ -273,11 +278,6 @@ class Hunt:
             self._handle_reply(reply)
         self._triage.report_open_cases()
         self._triage.complete_test_files()
-        for failure in self._policy.unconfirmed():
-            report = f"\nreport  {failure.directory}/report.html" if failure.directory else ""
-            self._reporter.complain(
-                f"the hunt ended before it could confirm this failure: {failure.sentence}{report}"
-            )
         self._state.save()
         self._state.save_records()
         self._policy.finish(self._is_stopped)
@@ -380,6 +380,8 @@ class Hunt:
         self._state.broken_runs += isinstance(run, BrokenRun) and not reply.client_crash
         self._state.add(totals_of(spec, reply, failures, doubt))
         self._chooser.learn(spec, run, reply.observation, reply.processor_s)
+        for limit in limits_of(reply):
+            self._limits.setdefault(without_numbers(limit.text), limit)
         for text in warnings_of(reply):
             self._state.complain_once(text)
         for workload, reason in self._chooser.skipped.items():

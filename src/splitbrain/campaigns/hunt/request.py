@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Protocol
+from typing import Final, Protocol
 
 import msgspec
 
@@ -13,7 +13,16 @@ from splitbrain.results.findings.damage import STUCK
 from splitbrain.results.findings.known import KnownFinding
 from splitbrain.results.hunt_text import BYPASSED, NODES_UNUSED, PREFIXED
 from splitbrain.results.hunts import Finding
+from splitbrain.results.verdict_layout import Entry
 from splitbrain.runner.checking.evaluation import worst_exit
+
+_DOUBTFUL_REASONS: Final = {
+    PREFIXED: "a run failed on a shared cluster, but not again on a new one",
+    BYPASSED: "the nodes bypassed a partition, so it tested nothing",
+    NODES_UNUSED: "the clients did not use the nodes that got the faults",
+    "no-failover": "no node ever replaced an isolated leader, so no failover was tested",
+}
+"""The headline of a hunt in which even one run was undecided for such a reason."""
 
 
 class HuntRequest(msgspec.Struct, frozen=True, kw_only=True):
@@ -95,6 +104,7 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
         expects_faults: whether the hunt should have injected faults.
         unsettled: the earlier findings that did not occur, but have not passed often enough.
         known: the keys of the findings that the file of known findings covers.
+        limits: what the verdicts of the runs assumed, or left unchecked.
     """
 
     own: HuntTotals
@@ -113,6 +123,7 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
     expects_faults: bool = False
     unsettled: tuple[Finding, ...] = ()
     known: frozenset[str] = frozenset()
+    limits: tuple[Entry, ...] = ()
 
     @property
     def no_faults(self) -> str:
@@ -137,25 +148,53 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
         return tuple(each for each in open_findings(self.own) if each.key in self.known)
 
     @property
-    def exit_code(self) -> int:
-        """The exit code of the worst run.
+    def undecided_runs(self) -> int:
+        return sum(tally.runs for tally in self.own.undecided.values())
 
-        Undecided runs count if all runs were undecided, or if the reason may well hide a bug. A
-        driver tends to crash in just those runs in which a fault has an effect.
+    @property
+    def obstacles(self) -> frozenset[str]:
+        """The reasons of the undecided runs that keep the hunt from being valid.
+
+        All reasons count if no run was decided, or none tested a fault. Otherwise, only those count
+        that may well hide a bug.
         """
-        undecided = sum(tally.runs for tally in self.own.undecided.values())
+        reasons = frozenset(self.own.undecided)
+        if self.undecided_runs == self.own.runs or self.no_faults:
+            return reasons
+        harmless = {"no-failover"} if self.own.failovers else set()
+        return reasons.intersection(_DOUBTFUL_REASONS) - harmless
+
+    @property
+    def doubt(self) -> str:
+        """Why the hunt is unknown unless it has a finding, or "".
+
+        A driver tends to crash in just those runs in which a fault has an effect.
+        """
+        if not self.own.runs:
+            return "the hunt ended before any run finished"
+        if self.unconfirmed:
+            return "a run failed, but the hunt ended before it could confirm the failure"
+        if self.client_crashes:
+            return "a client crashed, which may have hidden a bug"
+        for reason, text in _DOUBTFUL_REASONS.items():
+            if reason in self.obstacles:
+                return text
+        if self.undecided_runs == self.own.runs:
+            return "no run of the hunt reached a verdict"
+        if self.no_faults:
+            return "no run was completed in which a fault took effect"
+        if self.unsettled:
+            return "an earlier finding did not occur, but is not yet shown to be fixed"
+        return ""
+
+    @property
+    def exit_code(self) -> int:
+        """The exit code of the worst run."""
         valid, invalid, unknown, error = 0, 1, 3, 4
         codes = [valid]
         if not self.saved or self.unsupported:
             codes.append(error)
-        doubts = self.client_crashes or self.unconfirmed or self.unsettled
-        may_hide_bug = doubts or PREFIXED in self.own.undecided
-        never_failed_over = "no-failover" in self.own.undecided and not self.own.failovers
-        has_void_faults = never_failed_over or self.own.undecided.keys() & {
-            BYPASSED,
-            NODES_UNUSED,
-        }
-        if undecided == self.own.runs or may_hide_bug or has_void_faults or self.no_faults:
+        if self.doubt:
             codes.append(unknown)
         for finding in self.findings:
             if finding.cause.checker == HARNESS:

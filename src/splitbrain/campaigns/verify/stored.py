@@ -82,7 +82,7 @@ class VerifyRequest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Display(Protocol):
-    def note(self, label: str, text: str) -> None: ...
+    def note(self, text: str) -> None: ...
 
     def progress(self, text: str) -> None: ...
 
@@ -156,7 +156,7 @@ def _verify_test(
         plan = _attempt_plan(path, request, display)
     else:
         plan = _run_plan(path, kind, request, display, signals, show_progress)
-    display.note("finding", ", ".join(plan.record.identity.symptoms))
+    display.note(f"looking for {', '.join(plan.record.identity.symptoms)} in {plan.directory}")
     passes = 0
     if is_merged and not plan.old:
         passes = merged_passes(plan.record.rate, is_simulated=plan.is_simulated)
@@ -212,8 +212,8 @@ def _attempt_plan(path: Path, request: VerifyRequest, display: Display) -> _Plan
             "--old-load and --kind do not apply. Change the application in place"
         )
     build = AttemptBuild(path, request.store)
-    display.note("repeat", shlex.join(build.repetition.words))
-    display.note("in", str(build.repetition.directory or Path.cwd()))
+    directory = build.repetition.directory or Path.cwd()
+    display.note(f"running in {directory}: {shlex.join(build.repetition.words)}")
     record = record_of(build.directory, build.identity)
     if not record.rate.tried:
         record = replace(record, rate=build.rate)
@@ -234,18 +234,18 @@ def _run_plan(
     for plugin in () if request.new.load else plugins:
         if Path(plugin).resolve().is_relative_to(path.resolve() / POSTMORTEM):
             display.note(
-                "note",
-                f"using the copy that was packed with the run, {plugin}; --load selects yours",
+                f"using the copy that was packed with the run, {plugin}; --load selects yours"
             )
     path, record, original = _chosen_test(path, subject.record, request.uses_shrunk, display)
-    display.note("test", str(path))
     stored = read_spec(path / "spec.json")
     same_tests = []
 
-    def build_of(test: TestSpec, choice: BuildChoice, catalog: Catalog, label: str) -> Build:
+    def build_of(
+        test: TestSpec, choice: BuildChoice, catalog: Catalog, prefix: str = ""
+    ) -> Build:
         spec, notes = rerun_spec(test, catalog, choice.options)
         for note in notes if test is stored else ():
-            display.note(label, note)
+            display.note(f"{prefix}{note}")
         check_options(catalog.scoped(spec), catalog)
         try:
             build = RunBuild(spec, catalog, request.store, signals, progress)
@@ -255,15 +255,15 @@ def _run_plan(
             same_tests.append(build)
         return build
 
-    new, old = build_of(stored, request.new, subject.catalog, "note"), None
+    new, old = build_of(stored, request.new, subject.catalog), None
     if request.old is not None:
         with _loading():
             catalog = stored_catalog(path, request.old.load or plugins)
-        old = build_of(stored, request.old, catalog, "old")
+        old = build_of(stored, request.old, catalog, "in the old build, ")
     original_build = None
     if original and is_run(original):
         complete = read_spec(original / "spec.json")
-        original_build = build_of(complete, request.new, subject.catalog, "note")
+        original_build = build_of(complete, request.new, subject.catalog)
     return _Plan(
         directory=path,
         record=record,
@@ -301,9 +301,7 @@ def _chosen_test(
     if uses_shrunk and shrunk and is_run(shrunk):
         shrunk_record = record_of(shrunk, record.identity)
         if shrunk_record.rate.failed:
-            display.note(
-                "note", "repeating the shrunk test; --original repeats the complete one"
-            )
+            display.note("repeating the shrunk test; --original repeats the complete one")
             return shrunk, shrunk_record, original or path
     return path, record, original
 
@@ -352,7 +350,7 @@ def _save(plan: _Plan, verification: Verification, display: Display) -> Counts |
     try:
         write_record(plan.directory, replace(record, rate=rate))
     except (OSError, HostError) as error:
-        display.note("note", f"the failure rate was not saved: {error}")
+        display.note(f"the failure rate was not saved: {error}")
         return None
     return rate
 

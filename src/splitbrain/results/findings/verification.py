@@ -7,10 +7,12 @@ from typing import Literal
 
 import msgspec
 
+from splitbrain.checkers.verdict import INVALID
 from splitbrain.results.findings.confidence import Counts
 from splitbrain.results.findings.decision import Answer
 from splitbrain.results.findings.identity import Identity
-from splitbrain.results.text import plural, visible
+from splitbrain.results.text import plural, visible, without_verdict
+from splitbrain.results.verdict_layout import Entry, Form, Label, lay_out, paragraph
 
 Reason = Literal[
     "budget",
@@ -144,26 +146,48 @@ def percent(share: float) -> str:
 
 def verification_text(output: VerifyOutput) -> str:
     """Format the answer, its evidence and the next step."""
-    lines = [output.summary]
-    lines += [f"  {label:9}{text}" for label, text in _evidence(output)]
-    lines += [f"{label:8}{text}" for label, text in (*_reports(output), *_advice(output))]
-    return "\n".join(map(visible, "\n".join(lines).splitlines()))
+    entries = [
+        *_evidence(output),
+        *_tested(output),
+        *_limits(output),
+        *_advice(output),
+        *_reports(output),
+    ]
+    return "\n".join((visible(output.summary), *lay_out(entries, Form.FULL)))
 
 
-def _evidence(output: VerifyOutput) -> Iterator[tuple[str, str]]:
-    build, old, original = output.build, output.old_build, output.original
+def _evidence(output: VerifyOutput) -> Iterator[Entry]:
+    build, original = output.build, output.original
     if summary := build.summary or (original and original.summary):
-        yield "verdict", summary
-    yield "new" if old else "runs", _counts_text(build)
+        yield Entry(Label.DETAIL, without_verdict(summary, INVALID))
+    if output.verdict == "gone":
+        assert output.chance is not None
+        text = f"with the bug, this many passes would have a chance of {percent(output.chance)}"
+        yield Entry(Label.DETAIL, text)
+    for test in output.tests:
+        yield Entry(Label.DETAIL, f"{test.test}: {test.summary}")
+    for where, runs in _builds(output):
+        for other in runs.other_findings:
+            text = f"another bug, {other.symptom}, in {plural(other.runs, 'run')}{where}"
+            yield Entry(Label.FOUND, f"{text}: {other.report}")
+
+
+def _builds(output: VerifyOutput) -> Iterator[tuple[str, BuildRuns]]:
+    """Yield each group of runs, with the words that distinguish it."""
+    yield "", output.build
+    if output.original:
+        yield " of the original test", output.original
+    if output.old_build:
+        yield " of the old build", output.old_build
+
+
+def _tested(output: VerifyOutput) -> Iterator[Entry]:
+    old, original = output.old_build, output.original
+    yield Entry(Label.TESTED, f"{'the new build: ' if old else ''}{_counts_text(output.build)}")
     if old:
-        yield "old", _counts_text(old)
+        yield Entry("", f"the old build: {_counts_text(old)}")
     elif output.rate.tried:
-        yield "earlier", f"{output.rate} runs failed with the bug"
-    elif output.verdict != "present":
-        yield (
-            "earlier",
-            "the failure rate was not measured, so all rates count as equally likely",
-        )
+        yield Entry("", f"earlier, {output.rate} runs failed with the bug")
     if original and (
         original.same_seed
         or original.failed
@@ -171,38 +195,43 @@ def _evidence(output: VerifyOutput) -> Iterator[tuple[str, str]]:
         or original.other
         or original.unknown
     ):
-        yield "original", f"{_counts_text(original)} ({output.original_test})"
+        yield Entry("", f"the original test, {output.original_test}: {_counts_text(original)}")
+    if output.recorded:
+        text = f"the failure rate, {output.recorded} runs, was saved for the next verification"
+        yield Entry("", text)
+
+
+def _limits(output: VerifyOutput) -> Iterator[Entry]:
+    for where, runs in _builds(output):
+        if runs.problem:
+            yield Entry(Label.UNCHECKED, f"a run{where} had no verdict:")
+            yield from (Entry("", line) for line in runs.problem.splitlines())
+    if output.verdict == "present":
+        return
+    if not (output.old_build or output.rate.tried):
+        text = (
+            "all failure rates are equally likely, because the rate of the bug was not measured"
+        )
+        yield Entry(Label.ASSUMED, text)
     if output.verdict == "gone":
         yield from _limits_of_gone(output)
-    if output.verdict != "present":
-        for limit in output.limits:
-            yield "limit", limit
-    for test in output.tests:
-        yield "test", f"{test.test}: {test.summary}"
-    for label, runs in (("problem", build), ("problem", original), ("old", old)):
-        if runs and runs.problem:
-            yield label, runs.problem
+    for limit in output.limits:
+        yield from paragraph(Label.UNTESTED, limit)
 
 
-def _limits_of_gone(output: VerifyOutput) -> Iterator[tuple[str, str]]:
-    build, original = output.build, output.original
-    assert output.chance is not None
-    yield (
-        "chance",
-        f"with the bug, this many passes have a chance of {percent(output.chance)}",
-    )
+def _limits_of_gone(output: VerifyOutput) -> Iterator[Entry]:
+    build = output.build
     rare = 1 - (1 - output.confidence) ** (1 / build.passed)
-    yield (
-        "limit",
-        f"a remaining rate below {rare:.0%} could be missed; --runs lowers this limit",
-    )
+    text = f"a bug that fails fewer than {rare:.0%} of the runs may remain; --runs lowers this limit"
+    yield Entry(Label.UNTESTED, text)
     others = [each.symptom for each in build.other_findings]
     if companions := [name for name in others if name in output.finding.beside]:
         risk = "which has occurred together with this finding, but could now hide it"
-        yield "limit", f"some runs passed with {', '.join(companions)}, {risk}"
-    if output.original_test and not original:
-        risk = "a shrunk test can miss the bug after a change of timing"
-        yield "limit", f"{risk}, and its original no longer exists: {output.original_test}"
+        text = f"some runs passed with {', '.join(companions)}, {risk}"
+        yield from paragraph(Label.WARNING, text)
+    if output.original_test and not output.original:
+        yield Entry(Label.UNTESTED, "a shrunk test can miss the bug after a change of timing,")
+        yield Entry("", f"and its original no longer exists: {output.original_test}")
 
 
 def _counts_text(runs: BuildRuns) -> str:
@@ -225,55 +254,48 @@ def _counts_text(runs: BuildRuns) -> str:
     return f"the original seed {seed.get(runs.same_seed, runs.same_seed)}; other seeds: {text}"
 
 
-def _reports(output: VerifyOutput) -> Iterator[tuple[str, str]]:
+def _reports(output: VerifyOutput) -> Iterator[Entry]:
     if report := output.build.report or (output.original and output.original.report):
-        yield "report", report
+        yield Entry(Label.REPORT, report)
     if output.old_build and output.old_build.report:
-        yield "old", output.old_build.report
-    for where, runs in (
-        ("", output.build),
-        (" of the original test", output.original),
-        (" of the old build", output.old_build),
-    ):
-        if runs is None:
-            continue
-        for other in runs.other_findings:
-            yield (
-                "other",
-                f"{other.symptom} in {plural(other.runs, 'run')}{where}: {other.report}",
-            )
+        yield Entry(Label.REPORT, f"of the old build: {output.old_build.report}")
 
 
-def _advice(output: VerifyOutput) -> Iterator[tuple[str, str]]:
-    if output.recorded:
-        yield "saved", f"the failure rate, {output.recorded} runs, for the next verification"
-    if output.verdict == "present":
-        flag = (
-            "" if output.build.report else "; --original skips the shrunk test, which missed it"
+def _advice(output: VerifyOutput) -> Iterator[Entry]:
+    yield Entry(Label.NEXT, _next_step(output))
+    is_measured = output.rate.tried or output.old_build
+    if output.verdict != "present" and not is_measured and output.reason in (None, "budget"):
+        yield Entry(
+            "", "to need fewer runs, first verify a build that has the bug, with --runs 5"
         )
-        yield "next", f"fix the bug, and verify again{flag}"
-        return
+
+
+def _next_step(output: VerifyOutput) -> str:
+    if output.verdict == "present":
+        if output.build.report:
+            return "fix the bug, and verify again"
+        return (
+            "fix the bug, and verify again; --original skips the shrunk test, which missed it"
+        )
     has_others = output.build.other_findings or (
         output.original and output.original.other_findings
     )
     if output.sweep_command:
-        yield "next", f"run the whole sweep: {output.sweep_command}"
-    elif output.reason == "missing-test":
-        yield "next", "continue the hunt, which repeats every test of the finding"
-    elif output.verdict == "gone" and has_others:
-        yield "next", "read the reports of the other findings, which may have the same cause"
-    elif output.reason == "budget":
+        return f"to test the changed calls: {output.sweep_command}"
+    if output.reason == "missing-test":
+        return "continue the hunt, which repeats every test of the finding"
+    if output.verdict == "gone" and has_others:
+        return "read the reports of the other findings, which may have the same cause"
+    if output.reason == "budget":
         left = plural(output.passes_left or 1, "more run")
-        yield "next", f"allow more --minutes; at least {left} would have had to pass"
-    elif output.reason == "undecided":
+        return f"allow more --minutes; at least {left} would have had to pass"
+    if output.reason == "undecided":
         other = "verify a shrunk run"
         if output.original and not output.build.passed:
             other = "add --original"
-        yield "next", f"fix what keeps the runs from passing, or {other}"
-    elif output.reason == "old-build-passes":
-        yield (
-            "next",
-            "check that the old build has the bug, or shrink the run to raise its rate",
-        )
-    if not (output.rate.tried or output.old_build) and output.reason in (None, "budget"):
-        yield "hint", "to need fewer runs, first verify a build that has the bug, with --runs 5"
+        return f"fix what keeps the runs from passing, or {other}"
+    if output.reason == "old-build-passes":
+        return "check that the old build has the bug, or shrink the run to raise its rate"
+    if output.reason == "error":
+        return "fix the error, and verify again"
+    return ""

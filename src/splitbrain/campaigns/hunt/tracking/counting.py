@@ -23,6 +23,7 @@ from splitbrain.checkers.runs.pod_notes import EVENT_COUNTS
 from splitbrain.checkers.runs.replica_comparison import REPLICA_COMPARISON
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.hunt_text import BYPASSED, MISPLACED_DATA, NODES_UNUSED, WORKER_LOST
+from splitbrain.results.verdict_layout import Entry, Label
 from splitbrain.runner.result import RunResult
 
 
@@ -85,13 +86,10 @@ def warnings_of(reply: Reply) -> Iterator[str]:
     run, observation = reply.value, reply.observation
     if isinstance(run, RunResult):
         yield from _outside_warnings(run)
-        yield from _substrate_warnings(run)
-        earned = run.result.checkers.get("earned")
-        if earned and (text := earned.stats.get(UNVERIFIED_CLIENTS)):
-            yield f"assumed: {text}"
-        comparison = run.result.checkers.get(REPLICA_COMPARISON)
-        if run.valid and comparison and comparison.stats.get("inconclusive"):
-            yield from (f"skipped: {text}" for text in unchecked(comparison))
+        checkers = run.result.checkers
+        results = (checkers[name] for name in run.spec.traits.checkers if name in checkers)
+        if any("early-restart" in each.stats.get(EVENT_COUNTS, ()) for each in results):
+            yield "a killed node was restarted before the fault ended"
     if observation and observation.obstacle and not observation.unimplemented:
         yield f"no operation succeeded in a run: {observation.obstacle}"
     elif isinstance(run, RunResult) and run.unknown:
@@ -110,15 +108,22 @@ def _outside_warnings(run: RunResult) -> Iterator[str]:
         yield outside_files.written_text(names[:1])
 
 
-def _substrate_warnings(run: RunResult) -> Iterator[str]:
-    """Repeat the limits in a run's verdict, because a hunt does not print valid runs."""
+def limits_of(reply: Reply) -> Iterator[Entry]:
+    """Yield the limits in a run's verdict that concern its setup, and so the whole hunt."""
+    run = reply.value
+    if not isinstance(run, RunResult):
+        return
     for name, result in run.result.checkers.items():
         if name not in run.spec.traits.checkers:
             continue
-        yield from (f"assumed: {text}" for text in result.assumed)
-        yield from (f"skipped: {text}" for text in unchecked(result))
-        if "early-restart" in result.stats.get(EVENT_COUNTS, ()):
-            yield "a killed node was restarted before the fault ended"
+        yield from (Entry(Label.ASSUMED, text) for text in result.assumed)
+        yield from (Entry(Label.UNCHECKED, text) for text in unchecked(result))
+    earned = run.result.checkers.get("earned")
+    if earned and (text := earned.stats.get(UNVERIFIED_CLIENTS)):
+        yield Entry(Label.ASSUMED, text)
+    comparison = run.result.checkers.get(REPLICA_COMPARISON)
+    if run.valid and comparison and comparison.stats.get("inconclusive"):
+        yield from (Entry(Label.UNCHECKED, text) for text in unchecked(comparison))
 
 
 def unknown_reason(run: RunResult, observation: Observation | None) -> str:

@@ -266,7 +266,7 @@ class SimulatedProgramPolicy(SimulationPolicy):
 
     def _with_command(self, run: BrokenRun, spec: TestSpec) -> str:
         command = command_of(spec, self._catalogs)
-        return f"{run.sentence}\nrepeat  {command}" if command else run.sentence
+        return f"{run.sentence}\nto repeat it: {command}" if command else run.sentence
 
 
 class RealPolicy(HuntPolicy):
@@ -353,7 +353,7 @@ class RealPolicy(HuntPolicy):
             first = findings[0]
             self._state.complain(
                 "repeating a run on a new cluster, to rule out the data of other workloads: "
-                f"{first.sentence}\nreport  {first.directory}/report.html"
+                f"{first.sentence} ({first.directory}/report.html)"
             )
             self._repeat_unshared(first)
             return PREFIXED

@@ -1,0 +1,1 @@
+"""The verdict that a hunt prints when it ends."""
