@@ -168,7 +168,7 @@ BUGS = {
     "needs a partition of the leader": lambda spec: has(spec, "partition", *LEADER),
     "needs a pause of the leader": lambda spec: has(spec, "pause", *LEADER),
     "needs a kill of several nodes": lambda spec: has(spec, "kill", "several"),
-    "needs a leadership transfer": lambda spec: (
+    "needs a leader transfer": lambda spec: (
         has(spec, "transfer", *LEADER) or any(e.f == "start-transfer" for e in spec.schedule)
     ),
     "needs a graceful restart, and cache=1": lambda spec: (

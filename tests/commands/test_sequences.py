@@ -71,9 +71,9 @@ def test_failure_is_explained_replayed_exported_and_shrunk(tmp_path):
     assert report.count('<small class="bad">the ') == 1
     assert "byte for byte" in cli("replay store/latest")
     assert "sequence-step" not in cli("export store/latest --format edn")
-    *_, cause, command = cli("shrink store/latest --minutes 0.05").splitlines()
-    assert cause.startswith(("cause   needs ", "open    "))
-    assert command.startswith("next    splitbrain verify store/register/")
+    output = cli("shrink store/latest --minutes 0.05")
+    assert "  cause      needs " in output or "  cause      not established: " in output
+    assert "after you fix the bug: splitbrain verify store/register/" in output
     (path,) = (tmp_path / "store/latest").glob("test_*.py")
     calls = []
     runpy.run_path(str(path))[path.stem](

@@ -6,18 +6,21 @@ import json
 import shlex
 import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
-from splitbrain.commands.flags import JSON, LOAD, MINUTES, STORE
+from splitbrain.commands.flags import JSON, LOAD, MINUTES, STORE, VERBOSE
 from splitbrain.commands.help import Command
-from splitbrain.commands.output import LiveLine, exit_with, print_finished, run_row, shrunk_text
+from splitbrain.commands.output import LiveLine, exit_with, run_row, shrunk_text
 from splitbrain.env.platforms import LINUX_AND_MACOS
-from splitbrain.results.text import plural, visible
+from splitbrain.results.text import plural
+from splitbrain.results.verdict_layout import Entry, Form, Label, paragraph
 
 if TYPE_CHECKING:
+    from splitbrain.campaigns.shrink.execution import SmallRun
     from splitbrain.results.hunts import Shrunk
 
 
@@ -29,7 +32,7 @@ if TYPE_CHECKING:
     exit_codes={0: "The anomaly was reproduced.", 4: "The anomaly could not be reproduced."},
     groups={
         "Search": ("--minutes", "--attempts", "--kind", "--load"),
-        "Output": ("--results-dir", "--json"),
+        "Output": ("--results-dir", "--verbose", "--json"),
     },
     examples=("splitbrain shrink store/latest --minutes 2",),
 )
@@ -62,6 +65,7 @@ if TYPE_CHECKING:
 )
 @STORE
 @LOAD
+@VERBOSE
 @JSON
 def command(
     finding: str,
@@ -70,6 +74,7 @@ def command(
     kind: str,
     store: Path,
     load: tuple[str, ...],
+    verbose: bool,
     as_json: bool,
 ) -> None:
     """Search for the cause of FINDING, and for a smaller test that shows it.
@@ -88,6 +93,7 @@ def command(
     from splitbrain.campaigns.shrink.stored import shrink_subject
     from splitbrain.campaigns.subjects import locate, merged_into, subject_of
     from splitbrain.results.stored_sweeps import reject_sweep
+    from splitbrain.runner.printed_verdict import printed_verdict
 
     merged = [] if kind else merged_into(finding, store)
     directory, kind = locate(finding, store, kind)
@@ -121,16 +127,27 @@ def command(
         }
         click.echo(json.dumps(row))
     else:
-        print_finished(result.finished)
-        click.echo(f"shrunk  to {shrunk_text(shrunk)} after {plural(shrunk.tries, 'test')}")
-        if is_real and result.tried:
-            click.echo(f"fails   in {result.failed} of {plural(result.tried, 'run')}")
-        click.echo(f"test    {result.test}")
-        if result.diagnosis.statement:
-            click.echo(f"cause   {visible(result.diagnosis.statement)}")
-            for question in result.diagnosis.unsettled:
-                click.echo(f"open    {visible(question)}")
-            target = finding if merged else str(result.finished.directory)
-            command = shlex.join(("splitbrain", "verify", target))
-            click.echo(f"next    {command}")
+        entries = list(_entries(result, finding if merged else str(result.finished.directory)))
+        form = Form.of(verbose=verbose)
+        click.echo(printed_verdict(result.finished, form, entries, verbose_flag="--verbose"))
     exit_with(0 if result.failed or is_real else 4)
+
+
+def _entries(result: SmallRun, target: str) -> Iterator[Entry]:
+    """Yield what the search adds to the verdict of its run. ``target`` is for ``verify``."""
+    shrunk, diagnosis = result.shrunk, result.diagnosis
+    yield from paragraph(Label.CAUSE, diagnosis.statement)
+    tests = plural(shrunk.tries, "test")
+    yield Entry(Label.TESTED, f"shrunk to {shrunk_text(shrunk)} after {tests}")
+    if result.tried and not shrunk.spec.is_simulated:
+        yield Entry(
+            "", f"the shrunk test fails in {result.failed} of {plural(result.tried, 'run')}"
+        )
+    for position, question in enumerate(diagnosis.unsettled):
+        yield Entry("" if position else Label.UNTESTED, question)
+    yield Entry(
+        Label.NEXT, f"after you fix the bug: {shlex.join(('splitbrain', 'verify', target))}"
+    )
+    yield Entry("", f"to keep a pytest test for the bug: copy {result.test}")
+    if result.finished.repeat_command:
+        yield Entry("", f"to repeat it: {result.finished.repeat_command}", Form.FULL)

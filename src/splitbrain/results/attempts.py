@@ -169,7 +169,13 @@ def faults_text(faults: Sequence[str]) -> str:
 
 
 def with_article(noun: str) -> str:
-    return f"an {noun}" if noun.startswith(tuple("aeiou")) else f"a {noun}"
+    """Put the indefinite article before the noun of a fault.
+
+    >>> [with_article(noun) for noun in ("eviction", "AOF rewrite", "one-way delay")]
+    ['an eviction', 'an AOF rewrite', 'a one-way delay']
+    """
+    is_vowel = noun.lower().startswith(tuple("aeiou")) and not noun.startswith("one-")
+    return f"an {noun}" if is_vowel else f"a {noun}"
 
 
 def _circumstances(calls: Sequence[Event], *, is_invalid: bool) -> str:

@@ -450,7 +450,9 @@ def test_each_damage_in_a_run_has_its_own_explanation(monkeypatch) -> None:
     reply = perform(Run(1, msgspec.structs.replace(FAILING, seed=4)), Catalogs())
     assert list(reply.evidence) == ["lost-write", "stale-read"]
     for kind, evidence in reply.evidence.items():
-        assert evidence.details[-1].startswith(f"cause   about {kind}")
+        assert f"  cause      likely, but not certain: about {kind}" in "\n".join(
+            evidence.details
+        )
 
 
 def test_run_that_raises_an_error_is_a_finding() -> None:

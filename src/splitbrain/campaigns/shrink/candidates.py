@@ -44,23 +44,14 @@ from splitbrain.contracts.system import election_s_of
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.routine import in_existing_containers
 from splitbrain.nemesis.sequence_options import SequenceOptions
+from splitbrain.results.attempts import with_article
+from splitbrain.results.fault_text import wording_by_name
 from splitbrain.results.findings.diagnosis import WEAKER, weaker_faults
 from splitbrain.runner.result import RunResult
 
 NODE_FAULTS: Final = frozenset({"power", "oom", "kill", "restart", "pause", "partition"})
 """The faults that can be aimed at the leader or at a follower instead."""
 
-_NOUNS: Final = {
-    "power": "a power loss",
-    "oom": "an out-of-memory kill",
-    "kill": "a kill",
-    "restart": "a graceful restart",
-    "pause": "a pause",
-    "partition": "a partition",
-    "transfer": "a leadership transfer",
-    "change-members": "a change of members",
-    "compact": "a compaction",
-}
 _TIMING_PREFIXES: Final = ("delay", "disk-slow", "rate", "cpu", "loss", "clock", "client-")
 """The faults that mostly change the timing. They are tried alone only after the others."""
 _FIRST_GUESSES: Final = 3
@@ -76,7 +67,9 @@ _FOLLOW_LEADER: Final = RotationOptions.named(follow_leader=True)
 
 
 def noun(fault: str) -> str:
-    return _NOUNS.get(fault, f"the fault {fault}")
+    if fault == "restart":  # it is compared with a kill, which also restarts the node
+        return "a graceful restart"
+    return with_article(wording_by_name(fault).noun)
 
 
 def is_scheduled(spec: TestSpec) -> bool:

@@ -78,10 +78,6 @@ class VerdictText(msgspec.Struct, frozen=True, kw_only=True):
         return "\n".join((self.sentence, *self.details))
 
 
-def evidence_lines(entries: Iterable[Entry]) -> list[str]:
-    return lay_out(entries, Form.FULL)
-
-
 _TEXT_MAX: Final = 20_000
 """Longer texts are cut before they are formatted."""
 

@@ -7,13 +7,15 @@ import msgspec
 from splitbrain.results.anomaly_kinds import kinds_of
 from splitbrain.results.findings.damage import damages_of
 from splitbrain.results.stored_result import Suspect
+from splitbrain.results.verdict_layout import Form, lay_out
+from splitbrain.results.verdict_text import with_explanation
 from splitbrain.results.verdict_text.evidence import anomaly_lines
-from splitbrain.results.verdict_text.lines import elided, evidence_lines, printable
+from splitbrain.results.verdict_text.lines import elided, printable
 from splitbrain.runner.catalog import Catalog, parts_of
 from splitbrain.runner.report import explanation_of, similar_to
 from splitbrain.runner.result import RunResult
 
-_STEPS_MAX = 4
+_STEPS_MAX = 6
 
 
 class AnomalyEvidence(msgspec.Struct, frozen=True):
@@ -46,14 +48,11 @@ def evidence_of(run: RunResult, catalog: Catalog) -> dict[str, AnomalyEvidence]:
         # The run's own verdict already describes the first kind.
         is_first = kind.example == first_kinds[0].example
         verdict = run if is_first else text
-        details = verdict.details
         cause = run.cause if is_first else explanation_of(kind.example, run, parts)
-        if cause:
-            details = (*details, f"cause   {cause} (likely, but not certain)")
-        if similar := similar_to(kind.example, run, parts):
-            details = (*details, f"similar  {similar}")
+        entries = with_explanation(verdict.entries, cause, similar_to(kind.example, run, parts))
+        details = tuple(lay_out(entries, Form.FULL))
         lines = elided(anomaly_lines(kind.example, run.history), _STEPS_MAX)
-        steps = tuple(evidence_lines(printable(lines)))
+        steps = tuple(lay_out(printable(lines), Form.FULL))
         evidence[damage.symptoms[0]] = AnomalyEvidence(
             verdict.sentence, details, steps, text.suspect, text.sequence
         )
