@@ -115,8 +115,10 @@ def test_banner_has_the_whole_verdict_and_one_count_of_operations(
     start = html.index('<section class="banner"')
     banner = Outline(html[start : html.index("<nav", start)]).text
     verdict = verdict_text(data.result, data.history, data.spec, data.faults, data.events)
-    expected = str(verdict).replace(": ", " ", 1)
-    assert " ".join(banner.split()).startswith(" ".join(expected.split()))
+    words = " ".join(banner.split())
+    assert words.startswith(f"{verdict.verdict.upper()} {verdict.headline}")
+    for label, text in verdict.evidence:
+        assert " ".join([*label.split(), *text.split()]) in words
     counts = re.findall(r"([\d,]+) operations\b", banner)
     assert counts == [f"{len(frame_of(data.history)):,}"]
 

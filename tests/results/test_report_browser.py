@@ -249,9 +249,10 @@ def test_timeline_can_be_grouped_by_node_or_key(visit: Open) -> None:
 def test_evidence_can_be_copied_and_downloaded(visit: Open, tmp_path: Path) -> None:
     grants = ["clipboard-read", "clipboard-write"]
     page = visit("stale-read", accept_downloads=True, permissions=grants)
-    for button, start in (("command-1", "splitbrain run "), ("lines-1", '{"index":')):
-        page.click(f"button[data-copy={button}]")
-        copy_button = page.locator(f"[data-copy={button}]")
+    starts = {".command button": "splitbrain run ", "[data-copy=lines-1]": '{"index":'}
+    for selector, start in starts.items():
+        copy_button = page.locator(selector).first
+        copy_button.click()
         wait_until(page, lambda copy_button=copy_button: copy_button.inner_text() == "Copied")
         assert page.evaluate("navigator.clipboard.readText()").startswith(start)
     with page.expect_download() as download:
@@ -291,7 +292,7 @@ def test_report_is_readable_without_javascript(visit: Open, recorded: Recorded) 
 
 def test_all_controls_are_reachable_by_keyboard(visit: Open) -> None:
     page = visit("lost-write")
-    controls = {"command-1", "#anomalies", "lines-1", "in", "all", "strips", "query"}
+    controls = {"Copy", "#anomalies", "lines-1", "in", "all", "strips", "query"}
     reached: set[str] = set()
     for _ in range(90):
         if controls <= reached:
@@ -299,8 +300,8 @@ def test_all_controls_are_reachable_by_keyboard(visit: Open) -> None:
         page.keyboard.press("Tab")
         reached.add(
             page.evaluate(
-                "(e => e.id || e.dataset?.copy || e.dataset?.zoom || e.getAttribute('href'))"
-                "(document.activeElement)"
+                "(e => e.id || e.dataset?.copy || e.dataset?.zoom || e.getAttribute('href')"
+                " || e.textContent)(document.activeElement)"
             )
         )
     assert controls <= reached

@@ -8,7 +8,6 @@ from typing import Any
 
 import msgspec
 import pytest
-from markupsafe import escape
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
@@ -25,6 +24,7 @@ from splitbrain.results.report import ReportData, build_report
 from splitbrain.results.report import cards as copies
 from splitbrain.results.report.frame import frame_of
 from splitbrain.results.report.picture import points_of
+from splitbrain.results.report.prose import with_code
 from splitbrain.results.report.states import reasoning_of
 from splitbrain.results.report.versions import versions_of
 from splitbrain.results.verdict_text import advice_for
@@ -363,7 +363,7 @@ def test_divergence_shows_the_response_of_each_node() -> None:
 def test_unknown_verdict_has_advice() -> None:
     result = Result(verdict="unknown", summary="worker 3 had no success", reason="no-progress")
     html = build_report(ReportData(result=result, history=history_of(STALE)))
-    assert f"<b>What to do:</b> {escape(advice_for(result))}." in html
+    assert f"<b>What to do:</b> {with_code(advice_for(result))}." in html
 
 
 def test_node_crash_without_operations_has_a_complete_card() -> None:
@@ -403,7 +403,7 @@ def test_cards_link_to_each_other() -> None:
 def test_card_can_be_copied_as_text() -> None:
     html = build_report(data_of(LOST))
     text = html.split('<pre id="text-1" tabindex="0">')[1].split("</pre>")[0]
-    assert text.startswith("lost write on key x\n  3.000 s  process 1 (via n1) wrote 2")
+    assert text.startswith("lost write on key x\n  3.000 s    process 1 (via n1) wrote 2")
     assert "read 1 needs the value 1, but it is 2" in text
     assert "&lt;- offending operation" in text
     assert "lost: never read" in text

@@ -128,7 +128,7 @@ def test_first_screen_shows_the_verdict_and_the_offending_operation(
     page = Visit(
         chromium.new_page(viewport={"width": 1200, "height": 800}), path.as_uri()
     ).ready()
-    for selector in (".banner .totals", "#anomaly-1 figure > .scroll .offender .label"):
+    for selector in (".scope", "#anomaly-1 figure > .scroll .offender .label"):
         box = page.locator(selector).bounding_box()
         assert box["y"] + box["height"] < 800, selector
     page.close()

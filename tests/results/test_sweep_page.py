@@ -267,7 +267,7 @@ def test_page_of_thousands_of_attempts_is_small_and_keeps_the_failure(tmp_path: 
     write_failed_sweep(tmp_path, calls=calls, attempts=tuple(attempts))
     html = write_sweep_page(tmp_path).read_text()
     assert "GET /2999" in html
-    assert "omits 2,599 calls" in html
+    assert "omits 2,599 rows" in html
     assert len(html) < 250_000
 
 

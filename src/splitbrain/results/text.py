@@ -136,7 +136,7 @@ def without_verdict(sentence: str, verdict: str) -> str:
 def split_details(details: Sequence[str]) -> tuple[list[tuple[str, str]], str]:
     """Split the lines below a verdict's headline into labeled evidence and the totals.
 
-    Records store only these lines, so their layout is frozen.
+    Records store only these lines, so their layout is frozen. A continuation keeps its own indentation.
 
     >>> split_details(["  3.070 s  process 6 wrote 103", "           and 104", "1 anomaly"])
     ([('3.070 s', 'process 6 wrote 103'), ('', 'and 104')], '1 anomaly')
@@ -147,12 +147,13 @@ def split_details(details: Sequence[str]) -> tuple[list[tuple[str, str]], str]:
     text_column = 0
     for line in details:
         if text_column and line[:text_column].isspace():
-            evidence.append(("", line.strip()))
+            evidence.append(("", line[text_column:].rstrip()))
         elif line.startswith((" ", "cause  ", "similar  ")):  # the last two follow the totals
             label, gap, text = line.strip().partition("  ")
             evidence.append((label, text.lstrip()) if gap else ("", label))
             if gap:
-                text_column = len(line.rstrip()) - len(text.lstrip())
+                column = len(line.rstrip()) - len(text.lstrip())
+                text_column = min(column, text_column or column)
         else:
             totals.append(line)
     return evidence, " ".join(totals)

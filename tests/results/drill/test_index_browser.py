@@ -133,7 +133,7 @@ def test_page_is_a_plain_table_without_javascript(visit: Callable[..., Any]) -> 
     assert page.get_by_role("button", name="Copy").count() == 0
     stale_row = page.locator("#scenario-4")
     assert "expected valid, got INVALID: stale read on key 3" in stale_row.inner_text()
-    assert stale_row.locator(".evidence dt").all_inner_texts() == ["1.250 s", "fault"]
+    assert stale_row.locator(".evidence dt").all_inner_texts() == ["1.250 s", "fault", "totals"]
     assert stale_row.get_by_role("link", name="report").first.get_attribute("href") == (
         "runs/register/2026-2/report.html"
     )

@@ -1,119 +1,37 @@
-"""The page of a hunt directory: its findings, and the coverage points reached and missed.
+"""The page of a hunt directory: its findings, what was tested, and what was not.
 
 The page is self-contained and needs JavaScript only for its Copy buttons.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-
-import msgspec
-
-from splitbrain.contracts.settings import duration_text
-from splitbrain.results.hunt_entries import Entry
+from splitbrain.results.hunt_page.campaign import Campaign as Campaign
+from splitbrain.results.hunt_page.campaign import ListedCode as ListedCode
+from splitbrain.results.hunt_page.campaign import ListedFile as ListedFile
+from splitbrain.results.hunt_page.campaign import ListedFinding as ListedFinding
+from splitbrain.results.hunt_page.campaign import ListedPoint as ListedPoint
+from splitbrain.results.hunt_page.summary import (
+    headline_of,
+    left_out_groups,
+    summary_lines,
+    verdict_of,
+)
 from splitbrain.results.hunt_text import undecided_text
-from splitbrain.results.hunts import FailedRun, Finding, PlaceCoverage, SequenceTally, by_reason
 from splitbrain.results.report.template import page_assets, resource, templates_of
+from splitbrain.results.report.verdict_rows import opening_of, rows_of
 
 _HERE = "splitbrain.results.hunt_page"
 
 
-class ListedFinding(msgspec.Struct, frozen=True):
-    """A finding, and the relative URL of its report, which is empty if there is no report."""
-
-    finding: Finding
-    entry: Entry
-    report: str
-    examples: Sequence[tuple[FailedRun, str]] = ()
-
-
-class ListedPoint(msgspec.Struct, frozen=True):
-    """A block of a program's code, or a ``sometimes`` condition, whose ``line`` is 0."""
-
-    name: str
-    line: int
-    text: str
-    runs: int
-
-
-class ListedFile(msgspec.Struct, frozen=True):
-    """The number of coverage points in a source file, and those that no run reached.
-
-    The ``sometimes`` conditions are listed as a file without a path.
-    """
-
-    path: str
-    count: int
-    missed: Sequence[ListedPoint]
-
-
-class ListedCode(msgspec.Struct, frozen=True):
-    """The branch coverage of a simulated program.
-
-    Attributes:
-        rarest: rarely reached points, each with the command of a run that reached it.
-    """
-
-    system: str
-    files: Sequence[ListedFile]
-    rarest: Sequence[tuple[ListedPoint, str]]
-
-    @property
-    def count(self) -> int:
-        return sum(file.count for file in self.files)
-
-    @property
-    def missed(self) -> int:
-        return sum(len(file.missed) for file in self.files)
-
-
-class Campaign(msgspec.Struct, frozen=True, kw_only=True):
-    """The combined results of all hunts in one directory.
-
-    Attributes:
-        undecided: the number of undecided runs, by reason.
-        undecided_commands: the command of one such run, by reason.
-        findings: the findings that still fail.
-        has_violation: whether any finding is an invalid run, as opposed to an error or a hang.
-        gone: the findings that no longer fail.
-        commands: for each rarely reached coverage point, the command of a run that reached it.
-        faults: the number of faults that were injected.
-        tried: the number of runs with each value of the main settings, by setting.
-        sequences: the plays of fault sequences, by system and sequence.
-        left_out: why the latest hunt did not try something, by its kind and name.
-        no_faults: why the latest hunt tested no fault although it should have, or "".
-    """
-
-    runs: int
-    simulated_s: float
-    processor_s: float
-    undecided: Mapping[str, int]
-    undecided_commands: Mapping[str, str]
-    findings: Sequence[ListedFinding]
-    has_violation: bool
-    gone: Sequence[ListedFinding]
-    places: Sequence[PlaceCoverage]
-    commands: Mapping[str, str]
-    faults: int = 0
-    code: Sequence[ListedCode] = ()
-    tried: Mapping[str, Mapping[str, int]] = {}
-    sequences: Mapping[str, Mapping[str, SequenceTally]] = {}
-    left_out: Mapping[str, Mapping[str, str]] = {}
-    no_faults: str = ""
-
-
 def hunt_page(campaign: Campaign) -> str:
     """Render the page."""
-    has_verdicts = campaign.runs > sum(campaign.undecided.values())
-    is_clean = has_verdicts and not (campaign.findings or campaign.no_faults)
     places = campaign.places
     context = {
         "campaign": campaign,
-        "has_verdicts": has_verdicts,
-        "tone": "invalid" if campaign.has_violation else "valid" if is_clean else "unknown",
-        "left_out": {
-            kind: by_reason(reasons) for kind, reasons in campaign.left_out.items() if reasons
-        },
+        "verdict": verdict_of(campaign),
+        "headline": headline_of(campaign),
+        "opening": opening_of(rows_of(summary_lines(campaign))),
+        "left_out": left_out_groups(campaign),
         "undecided": [
             (runs, *undecided_text(reason), campaign.undecided_commands.get(reason))
             for reason, runs in campaign.undecided.items()
@@ -128,4 +46,4 @@ def hunt_page(campaign: Campaign) -> str:
             resource("copy.js") + resource("commands.js"),
         ),
     }
-    return templates_of(_HERE, (duration_text,)).get_template("hunt.html.j2").render(context)
+    return templates_of(_HERE, ()).get_template("hunt.html.j2").render(context)

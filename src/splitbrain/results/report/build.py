@@ -13,7 +13,7 @@ import msgspec
 
 from splitbrain.checkers.runs.saturation import saturation_of
 from splitbrain.results.anomaly_kinds import count_found
-from splitbrain.results.bands import describe, left_out_lines
+from splitbrain.results.bands import describe
 from splitbrain.results.report import (
     cards,
     clocks,
@@ -41,13 +41,15 @@ from splitbrain.results.report.size_limits import (
 )
 from splitbrain.results.report.tables import sites_section
 from splitbrain.results.report.template import environment, page_assets, resource
+from splitbrain.results.report.verdict_rows import opening_of, rows_of
 from splitbrain.results.text import shorten_middle, visible
 from splitbrain.results.verdict_text import VerdictText, verdict_text
+from splitbrain.results.verdict_text.injected import effective_faults
 
 _STYLES = ("report.css", "cards.css", "transactions.css")
 _SCRIPTS = (
     "data.js", "view.js", "charts.js", "timeline.js", "operations.js", "anomalies.js", "copy.js",
-    "page.js",
+    "commands.js", "page.js",
 )  # fmt: skip
 _SHOWN_FACTS = (
     "cause",
@@ -136,7 +138,6 @@ def _context(page: Page) -> dict[str, Any]:
     script = _script()
     list_parts = {
         "outside": ("The fault model", lambda: _outside(facts)),
-        "left_out": ("Skipped faults", lambda: left_out_lines(data.spec)),
         "commands": ("The commands", lambda: _commands(facts)),
         "unknown_reasons": (
             "The reasons for the verdict",
@@ -169,7 +170,7 @@ def _context(page: Page) -> dict[str, Any]:
         "verdict": result.verdict,
         "word": result.verdict.upper(),
         "headline": cut(text.headline, VALUE_MAX),
-        "details": text.details,
+        "opening": opening_of(rows_of(text.details)),
         "title": shorten_middle(text.sentence, _LINE_MAX),
         "spec": data.spec,
         **{
@@ -183,6 +184,8 @@ def _context(page: Page) -> dict[str, Any]:
         "timeless": page.timeless,
         "is_excerpt": page.frame.overview is not None,
         "fault_total": len(bands),
+        "effective": len(effective_faults(bands)),
+        "injected": tables.count_injected(bands),
         "checkers": checkers,
         "more_checkers": more_checkers,
         "sequences": page.make_part("The plays", lambda: sequences_section(page), None),

@@ -146,6 +146,11 @@ def reports_leaders(
     return was_hit or bool(terms) or any(band.leaders for band in bands)
 
 
+def count_injected(bands: Sequence[Application]) -> int:
+    """Count the faults, apart from those whose trigger never occurred."""
+    return sum(not band.missed for band in bands)
+
+
 def tiles(
     result: Result,
     bands: Sequence[Application],
@@ -158,7 +163,7 @@ def tiles(
         {"elections": len({term.term for term in terms})} if terms and has_own_terms else {}
     )
     stats = {**elections, **result.stats, **_stats_of(result, "earned")}
-    rows = [("faults injected", count(len(bands)))] if bands else []
+    rows = [("faults injected", count(count_injected(bands)))] if bands else []
     hidden = () if reports_leaders(result, bands, terms) else _LEADER_STATS
     return rows + [
         (label(name), _figure(name, stats[name]))

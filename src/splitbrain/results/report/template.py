@@ -22,8 +22,10 @@ from typing import Any
 import jinja2
 from markupsafe import Markup
 
+from splitbrain.results.report.prose import with_code
 from splitbrain.results.report.strips import number
-from splitbrain.results.text import count, plural, split_details, visible, without_verdict
+from splitbrain.results.report.verdict_rows import rows_of
+from splitbrain.results.text import count, plural, visible, without_verdict
 
 _HERE = "splitbrain.results.report"
 _TONES = {
@@ -81,11 +83,12 @@ def environment() -> jinja2.Environment:
     templates.filters["count"] = count
     templates.filters["percent"] = lambda part, whole: number(100 * part / whole)
     templates.filters["number"] = number
+    templates.filters["with_code"] = with_code
     templates.filters["tone"] = tone_of
     templates.filters["without_verdict"] = without_verdict
     templates.filters["seconds"] = lambda time_ns: f"{time_ns / 1e9:,.3f} s"
     templates.globals["plural"] = plural
-    templates.globals["split_details"] = split_details
+    templates.globals["rows_of"] = rows_of
     return templates
 
 

@@ -7,12 +7,12 @@ button.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from splitbrain.results.attempt_calls import (
     AttemptComparison,
@@ -30,6 +30,7 @@ from splitbrain.results.baselines import (
     serial_baseline_of,
 )
 from splitbrain.results.report.template import page_assets, resource, templates_of
+from splitbrain.results.report.verdict_rows import Opening, Row, opening_of, rows_of
 from splitbrain.results.runs import StoredRun, is_at_work, read_run, write_bytes
 from splitbrain.results.stored_result import StoredResult
 from splitbrain.results.stored_sweeps import (
@@ -42,8 +43,9 @@ from splitbrain.results.stored_sweeps import (
 from splitbrain.results.sweep_page.diagram import diagram_of
 from splitbrain.results.sweep_page.overview import background_of, overview_of
 from splitbrain.results.sweep_page.table import table_of
-from splitbrain.results.sweeps import SweepRecord, attempt_directory
+from splitbrain.results.sweeps import Lead, SweepRecord, attempt_directory
 from splitbrain.results.text import shorten, span
+from splitbrain.results.verdict_layout import Label
 
 _HERE: Final = "splitbrain.results.sweep_page"
 _PAGE: Final = "report.html"
@@ -106,7 +108,8 @@ def sweep_page(
     return _render(
         result,
         word=record.verdict or word,
-        subject=f"sweep of {record.name}",
+        subject="sweep",
+        name=record.name,
         command=record.repeat_command,
         links=links,
         recorded_by=record.recorded_by,
@@ -131,7 +134,8 @@ def attempt_page(
     return _render(
         result,
         word=result.verdict,
-        subject=f"attempt {name} of {record.name if record else 'a sweep'}",
+        subject=f"attempt {name}",
+        name=record.name if record else "a sweep",
         command=repeat_command(record, name) if record else "",
         links=links,
         recorded_by=run.recorded_by,
@@ -179,11 +183,61 @@ def _is_passed_recording(record: SweepRecord, name: str) -> bool:
     )
 
 
-def _brief_details(details: Sequence[str], call_lines: Sequence[str]) -> list[str]:
-    """Leave room on the first screen for the overview, which also shows the calls."""
-    evidence = [line for line in details if line.startswith(" ") and line not in call_lines]
-    totals = [line for line in details if not line.startswith(" ")]
-    return evidence[:_EVIDENCE_MAX] + totals
+def _opening(details: Sequence[str], context: Mapping[str, Any]) -> Opening:
+    """Leave room on the first screen for the overview of the calls, or for the card of a lead."""
+    leads = context.get("leads", ())
+    rows = _without_lead_steps(rows_of(details), leads)
+    record: SweepRecord | None = context.get("record")
+    if record is None or record.failure is not None:
+        calls = {_words(row.text) for row in rows_of(context.get("call_lines", ()))}
+        return opening_of(rows, _EVIDENCE_MAX, partial(_is_in_overview, calls))
+    if leads:
+        rows = [row for row in rows if row.section != Label.LEAD]
+    if not any(row.label == Label.TESTED for row in rows):
+        rows = list(map(_as_scope, rows))
+    opening = opening_of(rows)
+    if not leads:
+        return opening
+    # The lead's own command comes first, so the other steps follow its card.
+    warnings = [row for row in opening.steps if row.section == Label.WARNING]
+    steps = [row for row in opening.steps if row.section == Label.NEXT]
+    return replace(opening, steps=warnings, scope=[*steps, *opening.scope])
+
+
+def _is_in_overview(calls: Collection[str], row: Row) -> bool:
+    """The lines of earlier versions had no label, so their first column is taken for one."""
+    is_call = _words(row.text) in calls or _words(f"{row.label} {row.text}") in calls
+    return is_call and row.section != Label.FAULT
+
+
+def _words(text: str) -> str:
+    return " ".join(text.split())
+
+
+def _without_lead_steps(rows: Sequence[Row], leads: Sequence[Lead]) -> list[Row]:
+    """Remove the next steps that the cards of the leads have."""
+    texts = [text for lead in leads for text in (lead.repeat_command, lead.check_usage) if text]
+    endings = (*texts, "(--dismiss)")
+    kept = []
+    is_on_card = False
+    for row in rows:
+        if row.label:
+            is_on_card = row.label == Label.NEXT and row.text.endswith(endings)
+        if not is_on_card:
+            kept.append(row)
+    return kept
+
+
+def _as_scope(row: Row) -> Row:
+    """Earlier versions used many labels for what a sweep without a failure had tested."""
+    return row if row.is_limit else replace(row, section=Label.TESTED)
+
+
+def split_at_call(cause: str, record: SweepRecord) -> tuple[str, str, str]:
+    """Partition the cause of a lead at the call that it names, so that the call is set as code."""
+    names = (f"{call.caller} -> {call.callee} {call.shape}" for call in record.calls)
+    name = max((name for name in names if name in cause), key=len, default="")
+    return cause.partition(name) if name else (cause, "", "")
 
 
 def _render(result: StoredResult, **context: Any) -> str:
@@ -192,14 +246,8 @@ def _render(result: StoredResult, **context: Any) -> str:
         resource("copy.js") + resource("commands.js"),
     )
     defaults = {"diagram": None, "logs": (), "problem": "", "table": None, "leads": ()}
-    details = list(result.details)
-    if (
-        context.get("leads") and context["record"].failure is None
-    ):  # they have their own section
-        details = [line for line in details if line.startswith("  WARNING") or line[:1] != " "]
-    elif "diagram" in context:
-        details = _brief_details(details, context["call_lines"])
-    template = templates_of(_HERE, (shorten, span)).get_template("sweep.html.j2")
+    opening = _opening(result.details, context)
+    template = templates_of(_HERE, (shorten, span, split_at_call)).get_template("sweep.html.j2")
     return template.render(
-        {**defaults, **assets, **context, "result": result, "details": details}
+        {**defaults, **assets, **context, "result": result, "opening": opening}
     )

@@ -18,6 +18,7 @@ from splitbrain.results.stored_sweeps import (
     trials_of,
 )
 from splitbrain.results.sweeps import DEPTHS, PlannedFault, SweepRecord, SweptCall
+from splitbrain.results.text import and_list, plural
 
 _T = TypeVar("_T")
 ROWS_MAX: Final = 400
@@ -29,11 +30,11 @@ _STATUSES: Final = (*_TROUBLES, "passed", NOT_RUN, BEYOND)
 """In the order in which a table that is too long keeps them."""
 _TROUBLED: Final = "at which an attempt did not pass"
 _PASSED: Final = "at which every attempt that ran has passed"
-_STARTUP: Final = "during startup"
-_BACKGROUND: Final = "in the background"
 _NOT_RUN: Final = "whose attempts did not run"
-_SKIPPED: Final = "for which no fault was planned"
-_PARTS: Final = (_TROUBLED, _PASSED, _STARTUP, _BACKGROUND, _NOT_RUN, _SKIPPED)
+_UNPLANNED: Final = "for which no fault was planned"
+_PARTS: Final = (_TROUBLED, _PASSED, _NOT_RUN, _UNPLANNED)
+"""They are followed by one part for each reason to skip a call, as the verdict counts them."""
+_FILE_NOTICES: Final = ("log-file", "outside-file", "mapped-file")
 
 
 class CallRow(msgspec.Struct, frozen=True):
@@ -50,17 +51,23 @@ class CallRow(msgspec.Struct, frozen=True):
 
 
 class TablePart(msgspec.Struct, frozen=True, kw_only=True):
-    """Some of the table's rows. ``heading`` follows their number, as in "3 calls during startup"."""
+    """Some of the table's rows.
+
+    Attributes:
+        heading: such as "3 calls whose attempts did not run". A skipped row can stand for several.
+        omitted: the number of further rows.
+    """
 
     heading: str
     rows: Sequence[CallRow]
-    total: int
+    omitted: int
     is_open: bool
 
     @property
     def faults(self) -> set[str]:
         """The faults that need a column, because they were planned for one of the rows."""
-        return {fault for row in self.rows for fault, cell in row.cells.items() if cell}
+        rows = (row for row in self.rows if not row.call.skipped)
+        return {fault for row in rows for fault, cell in row.cells.items() if cell}
 
 
 class SweepTable(msgspec.Struct, frozen=True, kw_only=True):
@@ -70,6 +77,7 @@ class SweepTable(msgspec.Struct, frozen=True, kw_only=True):
         columns: the heading of each fault.
         counts: the number of trials with each status, apart from the recordings.
         depths: those numbers for each depth. Older sweeps have none.
+        attempts: the number of all attempts, and what they were for.
         orders: the trials of a race that have run.
         troubles: the trials that have run but not passed, each with its steps.
         disturbed: how many trials did not pass beside others, but passed alone.
@@ -79,6 +87,7 @@ class SweepTable(msgspec.Struct, frozen=True, kw_only=True):
     parts: Sequence[TablePart]
     counts: Mapping[str, int]
     depths: Mapping[str, Counter[str]]
+    attempts: str
     orders: Sequence[StoredTrial]
     omitted_orders: int
     remaining_orders: int
@@ -122,6 +131,7 @@ def table_of(record: SweepRecord) -> SweepTable:
         parts=list(_parts(rows)),
         counts={status: counts[status] for status in _STATUSES if counts[status]},
         depths=depths if any(depths.values()) else {},
+        attempts=_attempts_text(record, [trial for trial in planned if trial.has_run]),
         orders=_best(orders, _rank, ROWS_MAX),
         omitted_orders=max(0, len(orders) - ROWS_MAX),
         remaining_orders=sum(bool(trial.decisive.order) for trial in planned) - len(orders),
@@ -138,29 +148,55 @@ def _was_disturbed(trial: StoredTrial) -> bool:
     return trial.status == "passed" and first.is_parallel and first.result != "passed"
 
 
+def _attempts_text(record: SweepRecord, made: Sequence[StoredTrial]) -> str:
+    """Account for the difference between the number of attempts and the number of faults."""
+    total = len(record.attempts)
+    recordings = sum(not (attempt.faults or attempt.order) for attempt in record.attempts)
+    with_faults = sum(bool(trial.decisive.faults) for trial in made)
+    repetitions = total - recordings - len(made)
+    parts = [
+        (recordings, f"{recordings:,} without faults"),
+        (with_faults, f"{with_faults:,} with faults"),
+        (
+            len(made) - with_faults,
+            f"{len(made) - with_faults:,} with another order of the race",
+        ),
+        (repetitions, plural(repetitions, "repetition")),
+    ]
+    purposes = and_list([text for number, text in parts if number])
+    return f"{plural(total, 'attempt')}: {purposes}" if total else "no attempt"
+
+
 def _parts(rows: Sequence[CallRow]) -> Iterator[TablePart]:
-    for heading in _PARTS:
-        if members := [row for row in rows if _part_of(row) == heading]:
+    groups: dict[str, list[CallRow]] = {name: [] for name in _PARTS}
+    for row in rows:
+        groups.setdefault(_part_of(row), []).append(row)
+    for name, members in groups.items():
+        if members:
             is_short = len(members) <= _OPEN_ROWS_MAX
             yield TablePart(
-                heading=heading,
+                heading=f"{_count_text(members)} {name}",
                 rows=_best(members, _row_rank, ROWS_MAX),
-                total=len(members),
-                is_open=heading == _TROUBLED or (heading == _PASSED and is_short),
+                omitted=max(0, len(members) - ROWS_MAX),
+                is_open=name == _TROUBLED or (name == _PASSED and is_short),
             )
 
 
+def _count_text(rows: Sequence[CallRow]) -> str:
+    if all(row.call.protocol in _FILE_NOTICES for row in rows):
+        return f"the changes to {plural(len(rows), 'file')}"
+    return plural(sum(row.call.count if row.call.skipped else 1 for row in rows), "call")
+
+
 def _part_of(row: CallRow) -> str:
+    if row.call.skipped:
+        return row.call.skipped
     statuses = {trial.status for cell in row.cells.values() for trial in cell}
     if statuses.intersection(_TROUBLES):
         return _TROUBLED
-    if row.call.is_startup:
-        return _STARTUP
-    if row.call.is_idle:
-        return _BACKGROUND
     if "passed" in statuses:
         return _PASSED
-    return _NOT_RUN if statuses else _SKIPPED
+    return _NOT_RUN if statuses else _UNPLANNED
 
 
 def _noun(fault: str) -> str:

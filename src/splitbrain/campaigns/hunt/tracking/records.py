@@ -204,7 +204,7 @@ def write_page(
         tried=knowledge.tried,
         sequences=knowledge.sequences,
         left_out=left_out or {},
-        no_faults=no_faults,
+        doubt=no_faults,
         code=[_listed_code(*item, catalogs) for item in sorted(knowledge.code.items())],
         commands={
             name: command_of(tally.configurations[-1], catalogs)
