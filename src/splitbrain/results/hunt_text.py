@@ -1,10 +1,14 @@
-"""The reasons why a hunt counts a run as undecided, with their meanings and the advice."""
+"""The words for a hunt's undecided runs and for what it left out, in its verdict and on its page."""
 
 from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final
 
 from splitbrain.checkers.kind_descriptions import UNKNOWN_REASONS, UnknownReason
 from splitbrain.checkers.runs import outside_files, served_elsewhere
 from splitbrain.env.native_crash import CLIENT_PROGRAM_ADVICE
+from splitbrain.results.text import and_list, plural
 
 # These identify the reasons in stored hunts and in JSON output. To reword one, add it to _LABELS.
 OVERLOADED = "failed on an overloaded machine"
@@ -60,6 +64,13 @@ _REASONS = {
     WORKER_LOST: UnknownReason("", "check the logs and the free memory of the Dask workers"),
 }
 _OTHER_REASON = UnknownReason("", "repeat such a run with `splitbrain run` to see the details")
+LEFT_OUT_NOUNS: Final = {
+    "workloads": ("workload", "workloads"),
+    "faults": ("kind of fault", "kinds of fault"),
+    "sequences": ("fault sequence", "fault sequences"),
+}
+_COMBINATION: Final = ("fault-workload pair", "fault-workload pairs")
+"""The other keys of ``left_out`` have the faults that struck only under other vocabularies."""
 
 
 def undecided_text(reason: str) -> tuple[str, str]:
@@ -83,3 +94,16 @@ def undecided_meaning(reason: str) -> str:
     if reason in UNKNOWN_REASONS:
         return _REASONS[reason].meaning
     return _LABELS.get(reason, reason)
+
+
+def left_out_text(names: Mapping[str, Sequence[str]]) -> str:
+    """Count the names under the keys of ``left_out``.
+
+    >>> left_out_text({"workloads": ["set"], "faults": ["kill", "rate"], "faults with kv": ["oom"]})
+    '1 workload, 2 kinds of fault and 1 fault-workload pair'
+    """
+    counts: dict[tuple[str, str], int] = {}
+    for kind, listed in names.items():
+        nouns = LEFT_OUT_NOUNS.get(kind, _COMBINATION)
+        counts[nouns] = counts.get(nouns, 0) + len(listed)
+    return and_list([plural(number, *nouns) for nouns, number in counts.items()])

@@ -28,6 +28,7 @@ from splitbrain.campaigns.hunt.planning.chooser import Chooser, ConfigurationCho
 from splitbrain.campaigns.hunt.planning.configurations import Target
 from splitbrain.campaigns.hunt.planning.untried import untried
 from splitbrain.campaigns.hunt.request import HuntFigures, HuntReporter, HuntRequest, HuntResult
+from splitbrain.campaigns.hunt.summary.doubts import limit_entries
 from splitbrain.campaigns.hunt.tracking.counting import limits_of, totals_of, warnings_of
 from splitbrain.campaigns.hunt.tracking.follow_ups import FollowUps
 from splitbrain.campaigns.hunt.tracking.lasting_nodes import LastingNodesPolicy
@@ -140,13 +141,21 @@ def run_hunt(
             catalog,
             catalogs,
             result.left_out,
-            result.no_faults,
+            _doubt_for_page(result),
             known=result.known,
+            limits=list(limit_entries(result)),
         )
     except HostError as error:  # the result is still valid without the page
         reporter.complain(str(error))
         return result
     return msgspec.structs.replace(result, page=records.page)
+
+
+def _doubt_for_page(result: HuntResult) -> str:
+    """The page must not show a hunt as valid if its exit code is not 0."""
+    if result.findings or result.exit_code == 0:
+        return ""
+    return result.unsupported.partition("\n")[0] or result.doubt or "it ended with an error"
 
 
 def _lasting_nodes(target: Target) -> LastingNodes | None:

@@ -2,24 +2,15 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator, Mapping
-from typing import Final
 
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Verdict
 from splitbrain.contracts.settings import duration_text
 from splitbrain.results.hunt_page.campaign import Campaign
-from splitbrain.results.hunt_text import undecided_text
+from splitbrain.results.hunt_text import left_out_text, undecided_meaning, undecided_text
 from splitbrain.results.hunts import NOT_REACHED, by_reason
 from splitbrain.results.text import and_list, plural
 from splitbrain.results.verdict_layout import Entry, Form, Label, lay_out
-
-_NOUNS: Final = {
-    "workloads": ("workload", "workloads"),
-    "faults": ("kind of fault", "kinds of fault"),
-    "sequences": ("fault sequence", "fault sequences"),
-}
-_PAIRS: Final = ("fault-workload pair", "fault-workload pairs")
 
 
 def verdict_of(campaign: Campaign) -> Verdict:
@@ -48,7 +39,7 @@ def _has_verdicts(campaign: Campaign) -> bool:
 def summary_lines(campaign: Campaign) -> list[str]:
     """Return the lines below the headline. The page has a table for the findings."""
     entries = [
-        Entry(Label.DETAIL, campaign.doubt and f"the latest hunt: {campaign.doubt}"),
+        Entry(Label.DETAIL, campaign.doubt and f"latest hunt: {campaign.doubt}"),
         *_tested(campaign),
         *_untested(campaign),
         *_undecided(campaign),
@@ -100,18 +91,18 @@ def _untested(campaign: Campaign) -> Iterator[Entry]:
 
 
 def _left_out_text(campaign: Campaign, *, is_applicable: bool) -> str:
-    counts = Counter(
-        _NOUNS.get(kind, _PAIRS)
+    names = {
+        kind: [
+            name for name, reason in reasons.items() if (reason == NOT_REACHED) == is_applicable
+        ]
         for kind, reasons in campaign.left_out.items()
-        for reason in reasons.values()
-        if (reason == NOT_REACHED) == is_applicable
-    )
-    return and_list([plural(number, *nouns) for nouns, number in counts.items()])
+    }
+    return left_out_text({kind: listed for kind, listed in names.items() if listed})
 
 
 def _undecided(campaign: Campaign) -> Iterator[Entry]:
     if runs := sum(campaign.undecided.values()):
-        text, _ = undecided_text(_most_frequent(campaign.undecided))
+        text = undecided_meaning(_most_frequent(campaign.undecided))
         if len(campaign.undecided) > 1:
             text += ", among other reasons"
         yield Entry(Label.UNCHECKED, f"{plural(runs, 'run')} had no verdict: {text}")

@@ -14,6 +14,11 @@ from splitbrain.results.verdict_layout import Entry, Form, Label, paragraph
 
 def doubt_entries(result: HuntResult) -> Iterator[Entry]:
     yield from _undecided_entries(result)
+    yield from limit_entries(result)
+
+
+def limit_entries(result: HuntResult) -> Iterator[Entry]:
+    """Yield the doubts other than the undecided runs."""
     unconfirmed = [
         f"a failure that the hunt had no time to confirm: {damage_text(failure)}"
         for failure in result.unconfirmed

@@ -3,22 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final
 
 from splitbrain.campaigns.hunt.summary.lists import first_of
 from splitbrain.contracts.settings import duration_text
 from splitbrain.contracts.substrate_traits import traits_of
+from splitbrain.results.hunt_text import LEFT_OUT_NOUNS, left_out_text
 from splitbrain.results.hunts import NOT_REACHED, HuntOutput, by_reason
 from splitbrain.results.text import and_list, plural
 from splitbrain.results.verdict_layout import Entry, Form, Label, paragraph
-
-_NOUNS: Final = {
-    "workloads": ("workload", "workloads"),
-    "faults": ("kind of fault", "kinds of fault"),
-    "sequences": ("fault sequence", "fault sequences"),
-}
-_COMBINATION: Final = ("fault-workload pair", "fault-workload pairs")
-"""The other keys of ``left_out`` have the faults that struck only under other vocabularies."""
 
 
 def tested_entries(hunt: HuntOutput) -> Iterator[Entry]:
@@ -61,7 +53,7 @@ def unreached(hunt: HuntOutput) -> dict[str, list[str]]:
 def untested_entries(hunt: HuntOutput, ending: str) -> Iterator[Entry]:
     """Yield everything that the hunt did not try. ``ending`` is the reason why it ended."""
     if names := unreached(hunt):
-        text = f"{_counts_text(names)}, because {ending}"
+        text = f"{left_out_text(names)}, because {ending}"
         yield from paragraph(Label.UNTESTED, text)
         for kind, listed in names.items():
             yield from paragraph("", f"{kind}: {', '.join(listed)}", Form.FULL)
@@ -106,7 +98,7 @@ def _inapplicable_entries(hunt: HuntOutput) -> Iterator[Entry]:
                 names.setdefault(kind, []).extend(listed)
                 explanations.append(f"{_named(listed, kind, limit=len(listed))}: {reason}")
     if names:
-        text = f"{_counts_text(names)}, which this system or your settings rule out"
+        text = f"{left_out_text(names)}, which this system or your settings rule out"
         yield Entry(Label.UNTESTED, text)
         for explanation in explanations:
             yield from paragraph("", explanation, Form.FULL)
@@ -127,21 +119,8 @@ def unmet_entries(assertions: Sequence[str]) -> Iterator[Entry]:
     yield from first_of(Label.UNTESTED, texts)
 
 
-def _counts_text(names: Mapping[str, Sequence[str]]) -> str:
-    """Count the names under the keys of ``left_out``.
-
-    >>> _counts_text({"workloads": ["set"], "faults": ["kill", "rate"], "faults with kv": ["oom"]})
-    '1 workload, 2 kinds of fault and 1 fault-workload pair'
-    """
-    counts: dict[tuple[str, str], int] = {}
-    for kind, listed in names.items():
-        nouns = _NOUNS.get(kind, _COMBINATION)
-        counts[nouns] = counts.get(nouns, 0) + len(listed)
-    return and_list([plural(number, *nouns) for nouns, number in counts.items()])
-
-
 def _named(names: Sequence[str], kind: str, limit: int = 3) -> str:
     """Name a few workloads, faults or sequences, and count many."""
     if len(names) > limit:
-        return plural(len(names), *_NOUNS[kind])
+        return plural(len(names), *LEFT_OUT_NOUNS[kind])
     return f"the {kind if names[1:] else kind.removesuffix('s')} {and_list(names)}"

@@ -45,6 +45,7 @@ from splitbrain.results.hunts import FailedRun, Finding, PlaceCoverage
 from splitbrain.results.json_encoding import encode_json
 from splitbrain.results.provenance import current_build
 from splitbrain.results.runs import locked, write_bytes
+from splitbrain.results.verdict_layout import Entry
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.old_plugins import current_system
 
@@ -151,10 +152,11 @@ def write_page(
     catalog: Catalog,
     catalogs: Catalogs,
     left_out: Mapping[str, Mapping[str, str]] | None = None,
-    no_faults: str = "",
+    doubt: str = "",
     known: Collection[str] = (),
+    limits: Sequence[Entry] = (),
 ) -> None:
-    """Write the directory's HTML page. The last three arguments are the latest hunt's.
+    """Write the directory's HTML page. The last four arguments are the latest hunt's.
 
     Raises:
         HostError: the page cannot be written, or would overwrite a file that splitbrain did not
@@ -204,7 +206,8 @@ def write_page(
         tried=knowledge.tried,
         sequences=knowledge.sequences,
         left_out=left_out or {},
-        doubt=no_faults,
+        doubt=doubt,
+        limits=limits,
         code=[_listed_code(*item, catalogs) for item in sorted(knowledge.code.items())],
         commands={
             name: command_of(tally.configurations[-1], catalogs)
