@@ -10,7 +10,7 @@ import pytest
 
 pytestmark = pytest.mark.processes
 EXPECTED = {
-    "deferred": "VALID: .*1 call that preceded the first action in other attempts",
+    "deferred": r"VALID: .*1 call \(web -> cache\) that preceded the first action in other",
     "renumbered": "INVALID: the check failed after a lost reply",
     "vanished": "UNKNOWN.*found no call",
     "late[prelude]": "INVALID: .*INCR count.* during startup",

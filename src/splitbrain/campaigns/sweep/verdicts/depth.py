@@ -24,8 +24,9 @@ def depth_remarks(
         return
     yield Remark(Label.TESTED, f"the depth {DEPTHS[depth]}", OMITTED)
     beyond = [
-        f"{DEPTHS[deeper]} would add {_addition(deeper, findings, plan, settings)}"
+        f"{DEPTHS[deeper]} would add {addition}"
         for deeper in range(depth + 1, len(DEPTHS))
+        if (addition := _addition(deeper, findings, plan, settings))
     ]
     if beyond:
         yield Remark(Label.UNTESTED, f"the greater depths: {', and '.join(beyond)}", OMITTED)
@@ -46,7 +47,7 @@ def _addition(
     number = plan.count(depth) - plan.count(depth - 1)
     has_second_faults = _has_second_faults(depth, settings)
     if not number:
-        return "only second faults" if has_second_faults else "nothing"
+        return "only second faults" if has_second_faults else ""
     attempts = plural(number, "attempt")
     return f"at least {attempts}" if has_second_faults or findings.has_race else attempts
 
