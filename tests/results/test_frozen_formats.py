@@ -2,11 +2,14 @@
 
 import pytest
 
-from splitbrain.checkers.bands import POD_GONE
+from splitbrain.checkers.bands import NODE_EXITED, POD_GONE
 from splitbrain.checkers.runs.lost_data import discarded_in, discarded_text
 from splitbrain.checkers.runs.node_crash import SUPERVISED_EXIT, lines_since_start, start_line
 from splitbrain.checkers.runs.outside_files import EMPTY_DISK
 from splitbrain.checkers.runs.plays import with_particulars, without_particulars
+from splitbrain.errors import NodeFailed
+from splitbrain.harness.workers import one_line
+from splitbrain.results.bands import failed_node
 from splitbrain.results.drill.record import SkipCause, skip_cause, why_text
 from splitbrain.results.hunt_text import BROKE_ONCE, undecided_text
 from splitbrain.results.text import split_details, with_verdict, without_verdict
@@ -26,7 +29,15 @@ def test_the_discarded_data_is_found_in_a_proof():
 def test_the_markers_in_stored_histories_keep_their_text():
     assert EMPTY_DISK == "the disk had no data"
     assert POD_GONE == "the old pod is gone"
+    assert NODE_EXITED == "the node exited"
     assert SUPERVISED_EXIT == "-- restarting after exit status"
+
+
+def test_the_node_that_did_not_restart_is_found_in_the_error_of_a_fault():
+    error = one_line(NodeFailed("db-1", "exit code 3", ["last words"]))
+    assert error == "NodeFailed: node db-1: exit code 3 last words"
+    assert failed_node(error) == "db-1"
+    assert failed_node("HostError: node db-1: no free port") is None
 
 
 def test_the_reason_of_a_crash_keeps_its_form():

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from splitbrain.checkers.examples import keep_examples, represented
+from splitbrain.checkers.number_text import plural
 from splitbrain.checkers.observations import (
     require_observed,
 )
@@ -142,9 +143,7 @@ def anomaly_from_steps(
     )
 
 
-def counted(number: int, noun: str, nouns: str | None = None) -> str:
-    """Return a number with its noun, such as ``1 key`` or ``1,200 keys``."""
-    return f"{number:,} {noun if number == 1 else nouns or noun + 's'}"
+counted = plural
 
 
 def name_list(names: Sequence[str], *, has_more: bool = False) -> str:

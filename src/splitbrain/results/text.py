@@ -20,6 +20,9 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Any
 
+from splitbrain.checkers.number_text import count as count
+from splitbrain.checkers.number_text import plural as plural
+
 _HIDDEN = re.compile(
     "[\x00-\x08\x0b-\x1f\x7f-\x9f\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\uffff\ud800-\udfff]"
 )
@@ -169,18 +172,6 @@ def utc_text(time_s: float, form: str = "%Y-%m-%d %H:%M") -> str:
         return datetime.fromtimestamp(time_s, UTC).strftime(form)
     except (ValueError, OverflowError, OSError):
         return ""
-
-
-def count(number: int | float) -> str:
-    """Format a number with thousands separators and at most two decimals."""
-    if isinstance(number, float) and not number.is_integer():
-        return f"{number:,.2f}".rstrip("0").rstrip(".")
-    return f"{int(number):,}"
-
-
-def plural(number: int, noun: str, nouns: str | None = None) -> str:
-    """``1 kill``, ``2 kills``."""
-    return f"{count(number)} {noun if number == 1 else nouns or noun + 's'}"
 
 
 def and_list(words: Sequence[str]) -> str:

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import Final
 
 from splitbrain.checkers.bands import IDLENESS, NO_TRIGGER, REJECTED
-from splitbrain.checkers.first_write import POD_CRASHES
 from splitbrain.results.bands import Application
-from splitbrain.results.text import and_list, plural
+from splitbrain.results.fault_text import fault_count
+from splitbrain.results.text import and_list
 
 
 def effective_faults(bands: Sequence[Application]) -> list[Application]:
@@ -33,33 +32,6 @@ def _is_masked_by_fault(band: Application) -> bool:
 
 
 def counts_text(bands: Sequence[Application]) -> str:
-    pod_nouns = {band.fault: POD_CRASHES[band.fault] for band in bands if band.removes_pod}
-    counts = Counter(pod_nouns.get(band.fault, band.fault) for band in bands)
-    return and_list([_fault_count_text(*item) for item in sorted(counts.items())])
-
-
-_FAULT_NOUNS: Final = {
-    "power": "power loss",
-    "oom": "out-of-memory kill",
-    "clock": "clock fault",
-    "loss": "packet loss",
-    "cpu": "CPU shortage",
-    "corruption": "message corruption",
-    "rate": "slow link",
-    "disk-slow": "slow disk",
-    "disk-full": "full disk",
-    "truncate": "truncated file",
-    "change-members": "membership change",
-    "transfer": "leader transfer",
-    "compact": "compaction",
-    "defragment": "defragmentation",
-    "rewrite-aof": "AOF rewrite",
-    "migrate-slots": "slot migration",
-    "migrate-slots-atomically": "atomic slot migration",
-}
-
-
-def _fault_count_text(name: str, number: int) -> str:
-    noun = _FAULT_NOUNS.get(name, name.replace("-", " "))
-    nouns = f"{noun}es" if noun.endswith("ss") else noun if noun.endswith("s") else None
-    return plural(number, noun, "lost replies" if name == "lost-reply" else nouns)
+    """Count the faults of each kind, such as ``2 kills and 1 power loss``."""
+    counts = Counter(band.wording for band in sorted(bands, key=lambda band: band.fault))
+    return and_list([fault_count(wording, number) for wording, number in counts.items()])

@@ -277,7 +277,8 @@ def _map_in_workers(
             result = results.pop(next_index)
             if isinstance(result, WorkerExit):
                 yield HostError(
-                    f"{next_path}: the worker process exited during the check ({result.reason})"
+                    f"{next_path}: splitbrain's worker process exited during the check "
+                    f"({result.reason})"
                 )
             else:
                 yield result
