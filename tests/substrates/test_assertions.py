@@ -528,7 +528,7 @@ def service_with(directory, code):
             f"import os; assert os.environ['{OUTPUT_VARIABLE}'] == 'mine'",
             {OUTPUT_VARIABLE: "mine"},
             0,
-            "skipped +the assertions of kv",
+            "unchecked +the assertions of kv",
         ),
     ],
     ids=["sdk", "splitbrain", "buffered", "malformed", "own-value"],
