@@ -27,6 +27,13 @@ def finding(name="lost", kind="lost-write", checker="linearizable", **fields):
     )
 
 
+STUCK = replace(
+    finding(kind="no-progress", checker="earned"),
+    steps=(),
+    details=("  detail     n2 never served again", "  tested     9 operations"),
+)
+
+
 def hunt(*findings, undecided=(), runs=10, failovers=0, **fields):
     totals = HuntTotals(
         runs=runs,
@@ -67,7 +74,7 @@ def printed(capsys):
         (hunt(unsettled=(finding(),)), 3, "splitbrain verify lost"),
         (hunt(unconfirmed=(finding(),)), 3, "splitbrain run runs/lost"),
         (hunt(client_crashes={"a client crashed": 1}), 3, "--client-program"),
-        (hunt(finding(kind="no-progress", checker="earned")), 3, "did not recover"),
+        (hunt(STUCK), 3, "n2 never served again"),
         (hunt(finding(kind="KeyError", checker=HARNESS)), 4, "ended with an error"),
         (hunt(saved=False), 4, "could not be saved"),
     ],

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
+from splitbrain.checkers.verdict import UNKNOWN
 from splitbrain.results.hunt_entries import damage_text, entry_of, rate_text, symptoms_text
 from splitbrain.results.hunts import Finding
-from splitbrain.results.text import split_details
+from splitbrain.results.text import split_details, without_verdict
 from splitbrain.results.verdict_layout import Entry, Label, is_evidence, paragraph
 
 _LINES_MAX: Final = 12
 """Several findings get fewer lines each, so that they fit into this many."""
+_DETAILS_MAX: Final = 4
 
 
 def brief_findings(findings: Sequence[Finding], room: int) -> list[Entry]:
@@ -70,12 +73,16 @@ def next_steps(finding: Finding, hunt: Path, name: str) -> Iterator[str]:
 
 
 def _title(finding: Finding) -> Entry:
-    return Entry(Label.FINDING, f"{finding.key}: {damage_text(finding)}")
+    damage = without_verdict(damage_text(finding), UNKNOWN)
+    return Entry(Label.FINDING, f"{finding.key}: {damage}")
 
 
 def _steps(finding: Finding) -> list[Entry]:
-    steps, _ = split_details(finding.steps)
-    return [Entry(label, text) for label, text in steps]
+    if finding.steps:
+        return [Entry(label, text) for label, text in split_details(finding.steps)[0]]
+    # A cluster that did not recover has no anomaly, and so no steps.
+    details = takewhile(lambda entry: entry.label in (Label.DETAIL, ""), _evidence(finding))
+    return list(details)[:_DETAILS_MAX]
 
 
 def _evidence(finding: Finding) -> Iterator[Entry]:
