@@ -154,6 +154,7 @@ def test_run_page_distinguishes_untriggered_ineffective_and_effective_faults(
     injected = len(starts) - 1
     assert f"Faults <small>{injected}</small>" in html
     assert f"<dt>faults injected</dt><dd>{injected}</dd>" in html
+    assert f">{injected} faults injected: " in html
     assert f"The verdict counts {injected - 1} of these {injected} faults." in html
 
 

@@ -270,7 +270,7 @@ def test_first_anomalies_keep_all_their_neighbors(long_run: History) -> None:
     assert "5,000 anomalies</h2>" in html
     assert "500 more, without diagrams" in html
     assert "4,470 more anomalies are omitted to keep this page small" in html
-    assert "All 5,000 are in the output of splitbrain check --json" in html
+    assert "All 5,000 are in the output of <code>splitbrain check --json</code>" in html
     packed = operations_of(html)
     packed_indexes = set(packed["index"])
     assert len(packed_indexes) <= LIMIT
@@ -366,7 +366,7 @@ def test_every_omission_is_reported() -> None:
     assert "could not be" not in html
     assert "y" * 20_001 not in html
     for text in (
-        "of 3,000 are shown</span>",
+        "longest of 3,000 faults: ",
         "later faults. All 3,000 are in history.jsonl",
         "only the 600 longest are shown",
         "more checkers. All of them are in result.json",

@@ -14,7 +14,7 @@ _PIECE: Final = re.compile(
       "(?:[^"\\]|\\.){0,400}"                       # a value, whose backticks belong to it
     | (?<![\w`])`(?P<quoted>[^`\n]+)`(?!`)
     | (?<![^\s(])(?P<bare>
-          (?:--option|--depth|--nemesis(?=\ all\b))\ [\w=.-]+(?<!\.)      # a flag with a name
+          --(?:option|depth|on|nemesis(?=\ all\b))\ [\w=.-]+(?<!\.)       # a flag with a name
         | --[a-z][a-z0-9-]*(?:=[^\s,;)]+|\ \d+(?:\.\d+)?\b|\ '[^']{1,400}')?  # any other flag
         | splitbrain\ (?:run|check|hunt|sweep|shrink|verify|replay|heal)\b
         | (?:(?:[\w-]{1,60}:)?[A-Z]{3,7}\ )?                              # a request, or

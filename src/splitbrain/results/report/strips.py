@@ -290,21 +290,21 @@ def fault_strip(
         labels.append(Label(label, top, min(applied, start + width), start + width))
         labels.append(Label(mark, top, applied, applied, "", "proof", meaning))
         elements.append(f'<path class="seen" d="M{number(applied)} {top + 3}v{ROW - 6}"/>')
-    effects = [band.effect for band in bands]
+    effects = [band.effect for band in bands if not band.missed]
     effect_texts = [
         f"{effects.count(effect)} {meaning} ({mark})"
         for effect, (mark, meaning) in _EFFECTS.items()
         if effect in ("effective", *effects)
     ]
-    longest_clause = (
-        f"; only the longest of {count(total)} are shown"
-        if total and total > len(bands)
-        else ""
-    )
+    if missed := len(bands) - len(effects):
+        effect_texts.append(f"and {count(missed)} more that no event triggered")
+    subject = f"{plural(len(effects), 'fault')} injected"
+    if total and total > len(bands):
+        subject = f"the {count(len(bands))} longest of {count(total)} faults"
     return Strip(
         name="faults",
         title="Faults and affected nodes",
-        summary=f"{plural(len(bands), 'fault')} injected: {', '.join(effect_texts)}{longest_clause}",
+        summary=f"{subject}: {', '.join(effect_texts)}",
         height=height * ROW,
         svg=svg_markup(elements),
         gutter=[
