@@ -13,7 +13,7 @@ import msgspec
 
 from splitbrain.checkers.runs.saturation import saturation_of
 from splitbrain.results.anomaly_kinds import count_found
-from splitbrain.results.bands import describe
+from splitbrain.results.bands import describe, left_out_lines
 from splitbrain.results.report import (
     cards,
     clocks,
@@ -138,6 +138,7 @@ def _context(page: Page) -> dict[str, Any]:
     script = _script()
     list_parts = {
         "outside": ("The fault model", lambda: _outside(facts)),
+        "left_out": ("Skipped faults", lambda: left_out_lines(data.spec)),
         "commands": ("The commands", lambda: _commands(facts)),
         "unknown_reasons": (
             "The reasons for the verdict",
