@@ -46,7 +46,9 @@ def run(spec: TestSpec, store: Path) -> RunResult:
 def test_only_the_necessary_fault_is_a_cause(tmp_path: Path) -> None:
     """The isolated leader acknowledges unreplicated writes. A small delay elsewhere is irrelevant."""
     finished = run(SPEC, tmp_path)
-    faults = r"\n  cause +n\d was partitioned from the other nodes .*leader\n  fault +.* delayed "
+    faults = (
+        r"\n  cause +n\d was partitioned from the other nodes .*leader\n  fault +.* delayed "
+    )
     assert re.search(faults, str(finished)), str(finished)
     assert finished.sentence.startswith("INVALID: lost write on key ")
     page = finished.report.read_text()

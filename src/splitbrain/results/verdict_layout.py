@@ -18,11 +18,11 @@ form is for terminals. Its *full* form is for ``--verbose``, reports, JSON and J
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from enum import Enum, StrEnum
 from typing import Final, NamedTuple
 
-from splitbrain.results.text import join_lines, visible
+from splitbrain.results.text import count, join_lines, visible
 
 
 class Label(StrEnum):
@@ -74,6 +74,9 @@ class Entry(NamedTuple):
 
 _WIDTH: Final = max(map(len, Label))
 _AFTER_EVIDENCE: Final = list(Label)[list(Label).index(Label.TESTED) :]
+_LIMITS: Final = (Label.UNTESTED, Label.UNCHECKED, Label.ASSUMED, Label.WARNING)
+_BLOCK_MIN: Final = 3
+"""A shortened block keeps its first line, its last line, and the count of the others."""
 _PARAGRAPH_WIDTH: Final = 120 - (2 + _WIDTH + 2)
 
 
@@ -107,6 +110,51 @@ def select(entries: Iterable[Entry], form: Form) -> list[Entry]:
 
 def _rank(label: str) -> int:
     return -1 if is_evidence(label) else _AFTER_EVIDENCE.index(Label(label))
+
+
+def elided(lines: Sequence[Entry], limit: int) -> list[Entry]:
+    """Drop lines from the middle, because the last ones usually hold the contradiction."""
+    if len(lines) <= limit:
+        return list(lines)
+    head = (limit - 1) // 2
+    tail = limit - 1 - head
+    gap = Entry("", f"... {count(len(lines) - head - tail)} more lines ...")
+    return [*lines[:head], gap, *lines[-tail:]]
+
+
+def fitted(entries: Sequence[Entry], limit: int) -> list[Entry]:
+    """Shorten the longest blocks until the lines fit.  Limits are shortened last, and steps never."""
+    blocks = _blocks(entries)
+    sizes = [len(block) for block in blocks]
+    while sum(sizes) > limit:
+        candidates = [
+            index
+            for index, size in enumerate(sizes)
+            if size > _BLOCK_MIN and blocks[index][0].label != Label.NEXT
+        ]
+        if not candidates:
+            break
+        evidence = [index for index in candidates if blocks[index][0].label not in _LIMITS]
+        sizes[max(reversed(evidence or candidates), key=sizes.__getitem__)] -= 1
+    return [
+        entry
+        for block, size in zip(blocks, sizes, strict=True)
+        for entry in elided(block, size)
+    ]
+
+
+def _blocks(entries: Sequence[Entry]) -> list[list[Entry]]:
+    """Group consecutive lines with one label.  Times and plugins' labels count as one label."""
+    blocks: list[list[Entry]] = []
+    for entry in entries:
+        if not blocks or (entry.label and _kind(entry) != _kind(blocks[-1][0])):
+            blocks.append([])
+        blocks[-1].append(entry)
+    return blocks
+
+
+def _kind(entry: Entry) -> str | None:
+    return entry.label if entry.label in list(Label) else None
 
 
 def lay_out(entries: Iterable[Entry], form: Form) -> list[str]:

@@ -18,12 +18,11 @@ from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.anomalies import pick
 from splitbrain.results.anomaly_kinds import title_of_kind
 from splitbrain.results.tracebacks import crash_traceback
-from splitbrain.results.verdict_layout import Entry, Label
+from splitbrain.results.verdict_layout import Entry, Label, elided
 from splitbrain.results.verdict_text.lines import (
     BRIEF_STEPS_MAX,
     LINES_MAX,
     abridged,
-    elided,
     fits_headline,
     labeled,
     one_line,

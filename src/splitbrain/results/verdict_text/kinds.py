@@ -88,8 +88,7 @@ def found_lines(result: Result, kinds: Sequence[AnomalyKind]) -> list[Entry]:
     while len(names) > 1 and len(", ".join(names)) > _BRIEF_KINDS_WIDTH:
         names.pop()
     if rest := kinds[len(names) :]:
-        others = "another kind" if len(rest) == 1 else f"{len(rest)} other kinds"
-        names.append(f"{count(sum(kind.count for kind in rest))} of {others}")
+        names.append(plural(sum(kind.count for kind in rest), "other"))
         full.append(MORE)
     if unclassified:
         names.append(f"{count(unclassified)} unclassified")

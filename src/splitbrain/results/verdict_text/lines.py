@@ -11,14 +11,13 @@ import msgspec
 from splitbrain.checkers.statement import Statement
 from splitbrain.results.stored_result import Suspect
 from splitbrain.results.text import (
-    count,
     join_lines,
     key_text,
     shorten,
     value_text,
     visible,
 )
-from splitbrain.results.verdict_layout import Entry, Form, Label, lay_out, select
+from splitbrain.results.verdict_layout import Entry, Form, Label, elided, lay_out, select
 
 HEADLINE_WORDS_MAX: Final = 14
 """The first line has at most 15 words, and one of them is the verdict."""
@@ -116,16 +115,6 @@ def wrapped(label: str, texts: Iterable[str]) -> list[Entry]:
             lines += textwrap.wrap(line, _WRAP_WIDTH, break_on_hyphens=False)
             limit = _WRAPPED_LINES_MAX
     return labeled(label, lines, limit)
-
-
-def elided(lines: Sequence[Entry], limit: int) -> list[Entry]:
-    """Drop lines from the middle, because the last ones usually hold the contradiction."""
-    if len(lines) <= limit:
-        return list(lines)
-    head = (limit - 1) // 2
-    tail = limit - 1 - head
-    gap = Entry("", f"... {count(len(lines) - head - tail)} more lines ...")
-    return [*lines[:head], gap, *lines[-tail:]]
 
 
 def only_in(form: Form, lines: Iterable[Entry]) -> list[Entry]:

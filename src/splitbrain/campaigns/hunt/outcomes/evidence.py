@@ -7,10 +7,10 @@ import msgspec
 from splitbrain.results.anomaly_kinds import kinds_of
 from splitbrain.results.findings.damage import damages_of
 from splitbrain.results.stored_result import Suspect
-from splitbrain.results.verdict_layout import Form, lay_out
+from splitbrain.results.verdict_layout import Form, elided, lay_out
 from splitbrain.results.verdict_text import with_explanation
 from splitbrain.results.verdict_text.evidence import anomaly_lines
-from splitbrain.results.verdict_text.lines import elided, printable
+from splitbrain.results.verdict_text.lines import printable
 from splitbrain.runner.catalog import Catalog, parts_of
 from splitbrain.runner.report import explanation_of, similar_to
 from splitbrain.runner.result import RunResult

@@ -176,9 +176,8 @@ class BypassFinder:
         other_ports = destinations.other_ports()
         outgoing = [port for port, _ in destinations.connections.values()]
         connections.follow([*destinations.own_ports, *other_ports, *outgoing])
-        connecting = (
-            destinations.connecting()
-        )  # before the dump, so that no socket escapes both
+        # This precedes the dump, so that no socket escapes both.
+        connecting = destinations.connecting()
         open_now = connections.open_now()
         open_inodes = {connection.inode for connection in open_now}
         destinations.connected(open_inodes)

@@ -7,7 +7,7 @@ from typing import Final
 
 from splitbrain.campaigns.sweep.remarks import COUNTED, OMITTED, Remark
 from splitbrain.results.text import plural
-from splitbrain.results.verdict_layout import Entry, Form, Label, lay_out, select
+from splitbrain.results.verdict_layout import Entry, Form, Label, fitted, lay_out, select
 
 _LINES_MAX: Final = 22
 """The headline, the repeat command and the path of the report bring this to 25."""
@@ -36,7 +36,7 @@ def brief_lines(remarks: Sequence[Remark], verbose_flag: str) -> list[str]:
     needs_hint = not summarized.isdisjoint(_LISTS) or len(entries) > _LINES_MAX
     if needs_hint and Label.UNTESTED not in summarized:
         entries.append(Entry(Label.NEXT, f"to see the full lists, add {verbose_flag}"))
-    return lay_out(_shortened(entries), Form.BRIEF)
+    return lay_out(fitted(entries, _LINES_MAX), Form.BRIEF)
 
 
 def _phrases(remarks: Sequence[Remark]) -> list[str]:
@@ -57,28 +57,3 @@ def _joined(label: Label, phrases: Sequence[str]) -> list[Entry]:
         else:
             lines.append(phrase)
     return [Entry("" if number else label, line) for number, line in enumerate(lines)]
-
-
-def _shortened(entries: Sequence[Entry]) -> list[Entry]:
-    """Cut the longest runs of lines with one label, until the verdict fits."""
-    sections: list[list[Entry]] = []
-    for entry in entries:
-        if sections and entry.label in ("", sections[-1][0].label):
-            sections[-1].append(entry)
-        else:
-            sections.append([entry])
-    sizes = [len(section) for section in sections]
-    cuttable = [n for n, section in enumerate(sections) if section[0].label != Label.NEXT]
-    while sum(sizes) > _LINES_MAX:
-        longest = max(cuttable, key=sizes.__getitem__)
-        if sizes[longest] == 1:
-            break
-        sizes[longest] -= 1
-    shortened = []
-    for section, size in zip(sections, sizes, strict=True):
-        *first, last = section[:size]
-        if size < len(section):
-            rest = plural(len(section) - size, "more line")
-            last = last._replace(text=f"{last.text} (and {rest})")
-        shortened += [*first, last]
-    return shortened
