@@ -66,10 +66,10 @@ _SETTINGS = (
         "NAMES",
         (
             "Comma-separated faults to inject, all or none. Default: lost-reply, kill, callee-kill, "
-            "error-reply, dropped-request, rejected-request, late-request, pause, partition, "
-            "silent-partition, rate-limit, error-500, rejected-500, error-504, rejected-504, "
-            "deadlock, serialization-failure and read-only. Add power, disk-full or disk-error by "
-            "name, as in all,power."
+            "graceful-stop, error-reply, dropped-request, rejected-request, late-request, pause, "
+            "partition, silent-partition, rate-limit, error-500, rejected-500, error-504, "
+            "rejected-504, deadlock, serialization-failure and read-only. Add power, disk-full or "
+            "disk-error by name, as in all,power."
         ),
     ),
     (

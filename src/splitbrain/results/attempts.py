@@ -14,6 +14,7 @@ from splitbrain.checkers.restating import statement_of
 from splitbrain.checkers.runs.attempts import ACT, DURING_STARTUP, FAILED_CHECK, UNHEALTHY
 from splitbrain.checkers.verdict import INVALID, VALID, Result
 from splitbrain.history.history import History
+from splitbrain.results.call_effects import CallEffect
 from splitbrain.results.text import and_list, plural, shorten, visible, with_verdict
 from splitbrain.results.verdict_layout import Entry, Form, Label, lay_out
 
@@ -29,6 +30,7 @@ FAULT_NOUNS: Final[Mapping[str, tuple[str, str]]] = {
     "lost-reply": ("lost reply", "lost replies"),
     "kill": ("kill", "kills"),
     "callee-kill": ("callee kill", "callee kills"),
+    "graceful-stop": ("graceful stop", "graceful stops"),
     "error-reply": ("error reply", "error replies"),
     "dropped-request": ("dropped request", "dropped requests"),
     "rejected-request": ("rejected request", "rejected requests"),
@@ -52,6 +54,7 @@ _FAULT_TEXTS: Final = {
     "lost-reply": "the reply was lost",
     "kill": "{node} was killed before it got the reply",
     "callee-kill": "{callee} was killed just after it had replied",
+    "graceful-stop": "{node} got its stop signal during this call",
     "dropped-request": "the request was dropped",
     "error-reply": "it was executed, but answered with an error",
     "rejected-request": "it was answered with an error, and not executed",
@@ -84,6 +87,8 @@ def call_result(call: Event) -> str:
         return f"{call['node']} was killed just {'after' if call['outcome'] else 'before'} it"
     if call["fault"] == "kill" and not call["outcome"]:
         return f"{call['node']} was killed before the request arrived"
+    if call["fault"] == "graceful-stop" and call.get("effect") == CallEffect.NOT_EXECUTED:
+        return f"{call['node']} got its stop signal, and exited before the request arrived"
     if call["fault"]:
         return _FAULT_TEXTS[call["fault"]].format_map(call)
     return reply_text(call.get("protocol", ""), call["outcome"], call["status"])
@@ -112,7 +117,7 @@ def attempt_text(
         if op.f == ACT and op.type == "info":
             name = op.value.get("actor") or op.value["name"]
             lines.append(f"{name} raised {(op.error or '').splitlines()[0]}")
-        elif op.f in ("start-power", "start-disk-error"):
+        elif op.f in ("start-power", "start-disk-error", "start-graceful-stop"):
             lines += [proof["observed"] for proof in op.value.get("proof", ())]
         elif op.f == UNHEALTHY:
             node = op.value["node"]
@@ -225,7 +230,7 @@ def _previous_change(earlier: Sequence[Event], struck: Event) -> list[Event]:
 
 def _effective_ns(call: Event) -> int:
     """A blocking pop belongs at its reply, and a delayed request before its retries."""
-    is_delayed = call["fault"] in ("late-request", "pause", "silent-partition")
+    is_delayed = call["fault"] in ("late-request", "pause", "silent-partition", "graceful-stop")
     if is_delayed or not call["replied_ns"]:
         return int(call["time_ns"])
     return int(call["replied_ns"])

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from splitbrain.campaigns.sweep.calls import (
     FAULT_SIDES,
+    GRACEFUL_STOP,
     STORAGE_FAULTS,
     AttemptSchedule,
     FaultStep,
@@ -33,7 +34,7 @@ from splitbrain.history.op import NEMESIS, Op
 from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
 from splitbrain.nemesis.triggers.call_points import CallPoint, Name
 
-GENERAL_FAULTS = FAULT_SIDES.keys() - ERROR_FAULTS.keys() - STORAGE_FAULTS
+GENERAL_FAULTS = FAULT_SIDES.keys() - ERROR_FAULTS.keys() - STORAGE_FAULTS - {GRACEFUL_STOP}
 
 
 def call(signature, occurrence=1, *, caller="web", callee="db", **fields):
@@ -74,7 +75,17 @@ def test_every_call_gets_every_fault_or_a_reason_and_writes_come_first():
     rows = [entry.row for entry in plan.ledger.entries]
     for position, row in enumerate(rows):
         faults = {step.fault for step in steps if position in plan.describe(step).calls}
-        assert faults == (set() if row.skipped else GENERAL_FAULTS)
+        assert faults - {GRACEFUL_STOP} == (set() if row.skipped else GENERAL_FAULTS)
+    stops = {
+        str(step.point): plan.depth_of(AttemptSchedule((step,)))
+        for step in steps
+        if step.fault == GRACEFUL_STOP
+    }
+    assert stops == {
+        "before-request(web->db COMMIT)#1": 0,
+        "before-request(web->db SELECT)#1": 1,
+        "before-request(web->db POLL)#1": 1,
+    }
     skipped = [(row.caller, row.shape, row.count) for row in rows if row.skipped]
     assert skipped == [("web", "SELECT", 2), ("bank", "COMMIT", 1), ("web", "ONCE", 1)]
 

@@ -19,6 +19,7 @@ from tests.commands.conftest import wait_for
 
 pytestmark = [pytest.mark.docker, pytest.mark.processes]
 EXAMPLE = Path(__file__).resolve().parents[3] / "examples" / "compose_shop"
+MAILER = Path(__file__).resolve().parents[2] / "campaigns" / "sweep" / "mailer.py"
 SHOP = (
     *("sweep", "--compose", "compose.yaml", "--compose", "override.yaml"),
     *("--act", "curl -fsX PUT {web}/orders/1", "--check", "./check.sh {bank}"),
@@ -162,6 +163,39 @@ def counters(tool):
     }
     (directory / "compose.json").write_text(json.dumps(project))
     return tool
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize(
+    ("keys", "exit_code", "evidence"),
+    [
+        ({"stop_signal": "SIGINT"}, 1, r"web-1 exited within \S+ s of SIGINT"),
+        ({"stop_grace_period": "1s"}, 0, r"tested +\d graceful stops"),
+    ],
+)
+def test_a_graceful_stop_uses_the_keys_of_the_service(tool, keys, exit_code, evidence):
+    shutil.copy(MAILER, tool.directory)
+    (tool.directory / "counter.py").write_text(COUNTER)
+    services = {
+        "mail": {
+            "command": "sh -c 'touch /count; exec python3 /app/counter.py 80 \"\" /count'"
+        },
+        "web": {
+            "command": "python3 /app/mailer.py 80 / discards-on-sigint",
+            "environment": {"MAIL_URL": "http://mail"},
+            **keys,
+        },
+    }
+    for service in services.values():
+        service |= {"image": image_tag(), "expose": [80], "volumes": [".:/app:ro"]}
+    (tool.directory / "compose.json").write_text(json.dumps({"services": services}))
+    done = tool.run(
+        *("sweep", "--compose", "compose.json", "--protect", "mail", "--no-controls"),
+        *("--act", "curl -fsX POST {web}", "--check", "sh -c 'curl -fs {mail} | grep ++'"),
+        *("--nemesis", "graceful-stop", "--quiet-s", "0.3", "--recovery-s", "0.5"),
+    )
+    assert done.returncode == exit_code, done.stdout + done.stderr
+    assert re.search(evidence, done.stdout), done.stdout
 
 
 def objects(tool):

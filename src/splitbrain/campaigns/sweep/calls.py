@@ -23,12 +23,14 @@ CLIENT: Final = "client"
 """The caller of the calls that the test makes itself."""
 FILES: Final = "files"
 """The callee of a program's changes to its files."""
+GRACEFUL_STOP: Final = "graceful-stop"
 DISK_FAULTS: Final = {"power": AFTER, "disk-full": BEFORE, "disk-error": BEFORE}
 """The faults that need a lossy disk. Many applications promise nothing about them."""
 FAULT_SIDES: Final = {
     "lost-reply": AFTER,
     "kill": AFTER,
     "callee-kill": AFTER,
+    GRACEFUL_STOP: BEFORE,
     **CALL_FAULTS,
     "pause": BEFORE,
     "partition": BEFORE,
@@ -42,7 +44,7 @@ FAULT_SIDES: Final = {
 """
 CRASHES: Final = ("kill", "power")
 DEFAULT_FAULTS: Final = tuple(name for name in FAULT_SIDES if name not in DISK_FAULTS)
-PROCESS_FAULTS: Final = frozenset({"kill", "pause"})
+PROCESS_FAULTS: Final = frozenset({"kill", "pause", GRACEFUL_STOP})
 """The faults that strike the caller's process."""
 STORAGE_FAULTS: Final = frozenset({"callee-kill", *DISK_FAULTS})
 """The faults that strike only programs with data in files."""
@@ -156,6 +158,7 @@ class Observed:
         is_excluded: whether the setting ``exclude`` selects it.
         is_in_action: whether an action was running when it was sent or answered.
         follows_fault: whether a fault had struck before it ended.
+        is_withdrawn: whether a graceful stop has ended its caller while the request was held.
         actor: the letter of the racing request that caused it.
     """
 
@@ -186,6 +189,7 @@ class Observed:
     is_in_action: bool = False
     follows_fault: bool = False
     fault: str = ""
+    is_withdrawn: bool = False
     actor: str = ""
 
     @property

@@ -8,6 +8,7 @@ DESCRIPTIONS: Final = {
     "lost-reply": "Lets the call execute, and resets the connection before the reply.",
     "kill": "Kills the caller just before or after the call executes, and restarts it.",
     "callee-kill": "Kills a program with files just after it has replied, and restarts it.",
+    "graceful-stop": "Sends the caller its stop signal, as a deploy does, and restarts it.",
     "dropped-request": "Resets the connection before the request arrives.",
     "late-request": "Delivers the request late, even if the caller has given up.",
     "pause": "Suspends the caller just before it sends the request.",

@@ -19,6 +19,7 @@ from splitbrain.errors import MalformedFile
 from splitbrain.history.op import Op
 from splitbrain.results.attempt_calls import CLIENT, MISSING, AttemptComparison, StoredCall
 from splitbrain.results.attempts import FAULT_NOUNS
+from splitbrain.results.call_effects import CallEffect
 from splitbrain.results.runs import StoredRun
 from splitbrain.results.text import plural
 
@@ -49,6 +50,8 @@ _FAULT_NOTES: Final = {
     "stop-kill": "{node} was restarted",
     "start-callee-kill": "{node} was killed",
     "stop-callee-kill": "{node} was restarted",
+    "start-graceful-stop": "{node} got its stop signal",
+    "stop-graceful-stop": "{node} was restarted",
     "start-power": "the power failed",
     "stop-power": "the programs were restarted",
     "stop-disk-full": "the disk had space again",
@@ -227,6 +230,7 @@ def _arrows(call: StoredCall, mark: str, *, is_related: bool) -> Iterator[Diagra
     prefix = f"{call.actor}: " if call.actor else ""
     noun = FAULT_NOUNS[call.fault][0] if call.fault else ""
     is_early_kill = call.fault in ("kill", "power") and call.replied_ns is None
+    is_withdrawn = call.fault == "graceful-stop" and call.effect == CallEffect.NOT_EXECUTED
     is_reply_lost = call.fault in _LOST_REPLIES and not is_early_kill
     yield DiagramRow(
         kind="request",
@@ -235,7 +239,7 @@ def _arrows(call: StoredCall, mark: str, *, is_related: bool) -> Iterator[Diagra
         source=call.caller,
         target=call.callee,
         style=f"{style} struck" if call.fault else style,
-        is_cut=call.fault in _LOST_REQUESTS or is_early_kill,
+        is_cut=call.fault in _LOST_REQUESTS or is_early_kill or is_withdrawn,
         call=call,
         mark=noun if call.fault and not is_reply_lost else mark,
     )

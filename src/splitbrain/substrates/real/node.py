@@ -154,6 +154,10 @@ class Instance(abc.ABC):
     async def kill(self) -> None:
         """Send SIGKILL to all processes, and wait until they have exited."""
 
+    def send_signal(self, number: int) -> None:
+        """Signal the main process, without waiting for the effect."""
+        raise Unsupported("only a process on this machine can get a chosen signal")
+
     async def kill_leftovers(self) -> None:
         """Kill any processes that have outlived the main process."""
         await self.kill()
@@ -436,6 +440,13 @@ class RealNode(ReportsPanics, ReportsAssertions, ExpectsExits, Generic[H]):
         if buffering:
             has_exited = (instance.returncode or 0) >= 0 and not instance.was_forced
             await file.after_stop(buffering, has_exited=has_exited)
+
+    async def begin_stop(self, stop_signal: int) -> None:
+        """Send a signal after which the program may exit. ``kill`` must follow."""
+        instance = await self._launched_instance()
+        if instance is not None and instance.returncode is None:
+            self._last_command = "stop"
+            instance.send_signal(stop_signal)
 
     async def kill(self) -> None:
         """Send SIGKILL to all of the node's processes. Everything that it has written is kept."""

@@ -167,6 +167,19 @@ class ProcessInstance(Instance, asyncio.Protocol):
             await self._wait_stopped(timeout_s)
         await self.kill()
 
+    def send_signal(self, number: int) -> None:
+        """If the signal kills the main process, as it does a shell, its group gets it next."""
+
+        def pass_on() -> None:
+            if self.returncode == -number:
+                with contextlib.suppress(ProcessLookupError):
+                    os.killpg(self.pid, number)
+
+        if self.program_state() != "absent":
+            self.on_end(pass_on)
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self.pid, number)
+
     async def kill(self) -> None:
         """Send SIGKILL to all processes until none is left."""
         try:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import copy
 import graphlib
+import math
 import os
 import re
+import signal
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from pathlib import Path
@@ -48,6 +50,8 @@ class Service:
             service's system then connect through this one.
         passive: whether ``command`` works only while it handles a request, as a mock does. A sweep
             then does not wait for its silence.
+        stop_signal: the signal with which a sweep's graceful stop shuts ``command`` down.
+        stop_grace_s: how long ``command`` may then take to exit, before it is killed.
     """
 
     system: Any = None
@@ -64,6 +68,8 @@ class Service:
     restart: bool = False
     proxy_for: str = ""
     passive: bool = False
+    stop_signal: str = "SIGTERM"
+    stop_grace_s: float = 10.0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -202,6 +208,9 @@ def _unused_arguments(service: Service) -> Iterator[str]:
     for argument in unused:
         if getattr(service, argument):
             yield f"{argument} does not apply to a {'command' if service.command else 'system'}"
+    for argument in ("stop_signal", "stop_grace_s"):
+        if getattr(service, argument) != getattr(Service, argument) and not service.command:
+            yield f"{argument} does not apply to a system"
     for argument in ("env", "files"):
         if getattr(service, argument) and not (service.command or service.setup):
             yield f"{argument} applies only to command and setup. To configure a system, use options"
@@ -211,6 +220,7 @@ def _argument_problems(service: Service, services: Mapping[str, Service]) -> Ite
     yield from _unused_arguments(service)
     if not isinstance(service.passive, bool):
         yield f"invalid value {service.passive!r} for passive: expected True or False"
+    yield from _stop_problems(service)
     lists = (
         ("after", "service", service.after, list(services)),
         ("faults", "fault", service.faults, [kind.value for kind in Fault]),
@@ -232,6 +242,25 @@ def _argument_problems(service: Service, services: Mapping[str, Service]) -> Ite
     behind = services.get(service.proxy_for)
     if behind and (behind.command or behind.nodes > 1):
         yield "proxy_for must name a system with one node"
+
+
+def _stop_problems(service: Service) -> Iterator[str]:
+    try:
+        signal_named(service.stop_signal)
+    except (KeyError, AttributeError):
+        yield f"invalid value {service.stop_signal!r} for stop_signal: expected a name such as 'SIGINT'"
+    grace_s = service.stop_grace_s
+    if type(grace_s) not in (int, float) or not 0 <= grace_s < math.inf:
+        yield f"invalid value {grace_s!r} for stop_grace_s: expected 0 or more seconds"
+
+
+def signal_named(name: str) -> signal.Signals:
+    """Accept the same spellings as Compose.
+
+    >>> signal_named("quit").name, signal_named("SIGINT").name
+    ('SIGQUIT', 'SIGINT')
+    """
+    return signal.Signals[f"SIG{name.upper().removeprefix('SIG')}"]
 
 
 def nodes_of(stack: Stack, name: str) -> tuple[str, ...]:

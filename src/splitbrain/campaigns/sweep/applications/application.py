@@ -35,6 +35,13 @@ class SweptProcess(Protocol):
     async def log_tail(self, lines: int = 20) -> Sequence[str]: ...
 
 
+class StopPolicy(NamedTuple):
+    """The signal that asks a program to shut down, and the time after which it is killed."""
+
+    signal: str
+    grace_s: float
+
+
 class Bypass(NamedTuple):
     """Traffic that the kernel has seen, and the proxy has not.
 
@@ -156,6 +163,9 @@ class SweptApplication(Protocol):
 
     def node(self, name: str) -> SweptProcess:
         """Return a node, to kill, pause, restart or observe it."""
+
+    async def send_stop_signal(self, node: str) -> StopPolicy:
+        """Begin a program's shutdown. Its exit is then no crash, and it needs a kill and a restart."""
 
     def describe_wait(self) -> str:
         """Describe what ``open`` or ``start`` waits for, or return "". Any thread may call this."""

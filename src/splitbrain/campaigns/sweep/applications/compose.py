@@ -20,6 +20,7 @@ from splitbrain.campaigns.sweep.applications.application import (
     Bypass,
     LocalProgram,
     ProgramFiles,
+    StopPolicy,
     are_busy,
     late_timeout_remark,
     unrecorded_files_remark,
@@ -405,6 +406,9 @@ class ComposeApplication:
             f"{node} has not finished, and its log is {self._logs / node}.log"
             for node in list(self._running_jobs)
         )
+
+    async def send_stop_signal(self, node: str) -> StopPolicy:
+        return StopPolicy(*await self.node(node).begin_stop())
 
     def ready_s(self, node: str) -> float:
         return max(self._ready_s, self.node(node).health_limit_s)

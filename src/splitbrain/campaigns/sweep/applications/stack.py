@@ -19,6 +19,7 @@ from splitbrain.campaigns.sweep.applications.application import (
     Bypass,
     LocalProgram,
     ProgramFiles,
+    StopPolicy,
     are_busy,
 )
 from splitbrain.campaigns.sweep.applications.bypasses import BypassFinder
@@ -54,6 +55,7 @@ from splitbrain.systems.stack.definition import (
     listens,
     nodes_of,
     shared_data_of,
+    signal_named,
     without_clients,
 )
 from splitbrain.systems.stack.running import RunningStack, Starter
@@ -465,6 +467,12 @@ class StackApplication:
 
     def node(self, name: str) -> RealNode[Any]:
         return self._bed.node(name)
+
+    async def send_stop_signal(self, node: str) -> StopPolicy:
+        service = self._stack.services[node.rpartition("-")[0]]
+        stop_signal = signal_named(service.stop_signal)
+        await self._bed.node(node).begin_stop(stop_signal)
+        return StopPolicy(stop_signal.name, service.stop_grace_s)
 
     def describe_wait(self) -> str:
         return self._running.describe_wait() if hasattr(self, "_running") else ""

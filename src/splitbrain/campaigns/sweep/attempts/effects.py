@@ -11,6 +11,7 @@ from typing import Final
 from splitbrain.campaigns.sweep.calls import (
     CRASHES,
     FAULT_SIDES,
+    GRACEFUL_STOP,
     STORAGE_FAULTS,
     UNPARSED,
     Observed,
@@ -38,12 +39,14 @@ def effect_of(call: Observed, all_calls: Sequence[Observed]) -> CallEffect:
 def _is_withheld(call: Observed) -> bool:
     if call.fault in CRASHES:
         return not call.outcome
+    if call.fault == GRACEFUL_STOP:
+        return call.is_withdrawn
     is_forwarded = call.is_file or call.fault in _DELAYS
     return FAULT_SIDES.get(call.fault) == BEFORE and not is_forwarded
 
 
 def _file_effect(call: Observed) -> CallEffect:
-    if call.fault != "kill":
+    if call.fault not in ("kill", GRACEFUL_STOP):
         return CallEffect.UNCLEAR_DISK
     return CallEffect.SUCCEEDED if call.protocol == FILE else CallEffect.UNCLEAR_COMMIT
 

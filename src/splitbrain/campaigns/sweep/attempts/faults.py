@@ -12,10 +12,11 @@ import msgspec
 
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
 from splitbrain.campaigns.sweep.attempts.disk_faults import DiskFaults, Prove
-from splitbrain.campaigns.sweep.attempts.programs import Programs
+from splitbrain.campaigns.sweep.attempts.programs import POLL_S, Programs
 from splitbrain.campaigns.sweep.calls import (
     CLIENT,
     DISK_FAULTS,
+    GRACEFUL_STOP,
     PROCESS_FAULTS,
     STORAGE_FAULTS,
     FaultStep,
@@ -133,6 +134,8 @@ class AttemptFaults:
             elif fault == "callee-kill":
                 await self._let_continue(node, _REST_OF_REPLY_S)
                 await self._kill(node, prove, then=partial(proxies.release, held))
+            elif fault == GRACEFUL_STOP:
+                await self._stop_gracefully(held, call, prove)
             elif fault in DISK_FAULTS:
                 await self._strike_disks(held, call, prove)
             elif fault == "pause":
@@ -174,6 +177,35 @@ class AttemptFaults:
         state = (await self._application.node(name).observe()).process
         prove(state == "absent", f"process {state}")
         then()
+        await self._programs.restart(name)
+
+    async def _stop_gracefully(self, held: HeldCall, call: Observed, prove: Prove) -> None:
+        """A caller that exits at once has not sent its request. Any other may finish the call."""
+        name, proxies = call.node, self._application.proxies
+        node = self._application.node(name)
+        await self._programs.expect_exit(name)
+        policy = await self._application.send_stop_signal(name)
+        signaled_s = time.monotonic()
+        deadline_s = signaled_s + policy.grace_s
+        await self._let_continue(name, _HEAD_START_S)
+        has_exited = (await node.observe()).process == "absent"
+        if has_exited:
+            call.is_withdrawn = True
+            proxies.drop(held)
+        else:
+            proxies.release(held)
+        while not has_exited and time.monotonic() < deadline_s:
+            await asyncio.sleep(POLL_S)
+            has_exited = (await node.observe()).process == "absent"
+        if has_exited:
+            seconds = time.monotonic() - signaled_s
+            ending = f"exited within {seconds:.1f} s of {policy.signal}"
+        else:
+            ending = (
+                f"was still running {policy.grace_s:g} s after {policy.signal}, and was killed"
+            )
+        await self._programs.kill(name)
+        prove((await node.observe()).process == "absent", f"{name} {ending}")
         await self._programs.restart(name)
 
     async def _pause(self, held: HeldCall, name: str, prove: Prove) -> None:

@@ -72,7 +72,7 @@ class Programs:
 
     Attributes:
         starting: the nodes that are down, or not ready yet.
-        killed: the services that a fault has killed.
+        killed: the services that a fault has killed or stopped.
         recovered_s: the monotonic time at which a program last became ready.
         took_s: how long each node has worked before it was first ready.
         failure: describes the first program that exited or did not become ready.
@@ -237,10 +237,14 @@ class Programs:
             if task.done() and self._application.node(node).state().status == "exited":
                 self._tasks[node] = asyncio.create_task(self._keep_starting(node))
 
-    async def kill(self, node: str) -> None:
-        """Kill a program. It stays down until ``restart``."""
+    async def expect_exit(self, node: str) -> None:
+        """Stop waiting for a program's start, because a fault is about to end the program."""
         await end_tasks([self._tasks[node]])
         await asyncio.shield(self._launches[node])
+
+    async def kill(self, node: str) -> None:
+        """Kill a program. It stays down until ``restart``."""
+        await self.expect_exit(node)
         await self._application.node(node).kill()
         self.killed.add(self._traffic.service_of[node])
 

@@ -9,7 +9,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from splitbrain.campaigns.sweep.attempts.attempt import SweepAttempt
-from splitbrain.campaigns.sweep.calls import CLIENT, UNPARSED, AttemptSchedule, FaultStep
+from splitbrain.campaigns.sweep.calls import (
+    CLIENT,
+    GRACEFUL_STOP,
+    UNPARSED,
+    AttemptSchedule,
+    FaultStep,
+)
 from splitbrain.campaigns.sweep.parallel.machine import BUSY_MAX, Neighbors, automatic_jobs
 from splitbrain.campaigns.sweep.planning.encryption import encryption_remarks
 from splitbrain.campaigns.sweep.remarks import Remark
@@ -105,7 +111,7 @@ class Meter:
     def _fault_s(self, step: FaultStep) -> float:
         seconds = self._settings.stall_s if step.fault in _STALLS else 0.0
         kills_caller = step.fault == "kill" and step.point.name.caller != CLIENT
-        if kills_caller or step.fault in ("callee-kill", "power"):
+        if kills_caller or step.fault in ("callee-kill", "power", GRACEFUL_STOP):
             seconds += self.phases.start
         if step.point.is_startup:
             seconds += self._settings.recovery_s + self.first_start_s

@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from splitbrain.campaigns.sweep.calls import UNPARSED, Observed
+from splitbrain.campaigns.sweep.calls import CLIENT, UNPARSED, Observed
 from splitbrain.campaigns.sweep.planning.ledger import CallEntry
 from splitbrain.campaigns.sweep.planning.treatments import CallOrigin, Treatment
 from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE
@@ -117,6 +117,13 @@ def kill_sides(call: Observed, *, is_caller_one_way: bool, equals_next_kill: boo
     if call.is_possible_write or (is_caller_one_way and not call.is_idle):
         return [AFTER, BEFORE]
     return [AFTER]
+
+
+def gets_graceful_stop(call: Observed) -> bool:
+    """A program is stopped once at each kind of call. The test's own commands are not deployed."""
+    if call.name.caller == CLIENT or call.before is None or call.protocol == SQLITE_STEP:
+        return False
+    return call.before.occurrence == 1 and not leaves_files_unchanged(call)
 
 
 def can_fail_with(call: Observed, error: str) -> bool:

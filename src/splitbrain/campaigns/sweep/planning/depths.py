@@ -11,7 +11,13 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from splitbrain.campaigns.sweep.calls import DISK_FAULTS, UNPARSED, FaultStep, Observed
+from splitbrain.campaigns.sweep.calls import (
+    DISK_FAULTS,
+    GRACEFUL_STOP,
+    UNPARSED,
+    FaultStep,
+    Observed,
+)
 from splitbrain.nemesis.triggers.call_points import BEFORE, CallPoint
 from splitbrain.substrates.proxy.files import SQLITE_STEP
 
@@ -38,6 +44,8 @@ def depths_of(
         damaging = [step for step in steps if step.fault in _DAMAGING]
         shallow = damaging or list(steps[:_SUBSTITUTES])
         shallow += [step for step in steps if step.fault == "rejected-request"]
+        if not call.is_idle:
+            shallow += [step for step in steps if step.fault == GRACEFUL_STOP]
     if _is_notification(call):
         shallow += [step for step in steps if step.fault == "lost-reply"]
     shallow += [step for step in steps if step.fault == "kill" and step.point in early_kills]

@@ -3,7 +3,7 @@
 The attempts are ordered by their depth (see ``depths``), and within it as follows:
 
 1. Lose the reply to each write, and kill its caller on both sides of it. Preempt each race once.
-2. Drop each request, and answer each write with an error.
+2. Drop each request, answer each write with an error, and stop its caller gracefully.
 3. Add a further fault at the new kinds of writes that a fault causes, which are in recovery code.
 4. Delay or partition the calls that the application retries or polls with. Preempt races more often.
 5. Kill or partition each program at the calls of its startup.
@@ -27,6 +27,7 @@ from splitbrain.campaigns.sweep.calls import (
     CLIENT,
     DISK_FAULTS,
     FAULT_SIDES,
+    GRACEFUL_STOP,
     PROCESS_FAULTS,
     UNPARSED,
     AttemptSchedule,
@@ -96,7 +97,9 @@ def _rank(fault: str, call: Observed) -> int:
         return _REPETITIONS
     if call.name.caller == CLIENT and call.protocol == "http" and not is_after:
         return _READS  # the application sees no request, or an ordinary one
-    if fault == "dropped-request" or (fault in _UNAVAILABLE and call.has_effect):
+    if fault == "dropped-request" or (
+        fault in (*_UNAVAILABLE, GRACEFUL_STOP) and call.has_effect
+    ):
         return _DROPS if occurrence == 1 else _OTHER_WRITES
     if fault in ERROR_FAULTS and (call.has_effect or call.details.role == "change"):
         return _OTHER_WRITES
@@ -590,7 +593,9 @@ class SweepPlan:
     def _faults_for(self, call: Observed) -> Iterator[str]:
         writes_in_startup = (call.writes or call.may_write) and not call.is_idle
         for fault in self._settings.faults:
-            if call.is_file and fault not in ("kill", *DISK_FAULTS):
+            if call.is_file and fault not in ("kill", GRACEFUL_STOP, *DISK_FAULTS):
+                continue
+            if fault == GRACEFUL_STOP and not decisions.gets_graceful_stop(call):
                 continue
             if fault in ERROR_FAULTS and not decisions.can_fail_with(
                 call, ERROR_FAULTS[fault].name

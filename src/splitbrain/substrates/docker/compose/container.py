@@ -22,6 +22,8 @@ _HEALTH_DEFAULT_S: Final = 30.0
 """Docker's default for the interval and the timeout of a health check."""
 _HEALTH_RETRIES: Final = 3
 _SHUTDOWN_S: Final = 30
+_GRACE_S: Final = 10.0
+"""Compose's default for ``stop_grace_period``."""
 
 
 def health_command(health: Mapping[str, Any], config: Mapping[str, Any]) -> list[str]:
@@ -57,6 +59,7 @@ class Container:
         self._health: Mapping[str, Any] = config.get("Healthcheck") or {}
         self.config = {**config, "Healthcheck": {"Test": ["NONE"]}}
         self._status = "new"
+        self._is_stopping = False
         self.exists = False
         self.pid = 0
         self._started = 0
@@ -66,12 +69,13 @@ class Container:
 
     def state(self) -> NodeState:
         if self._status == "running" and not procfs.is_running(self.pid, self._started):
-            self._status = "exited"
+            self._status = "killed" if self._is_stopping else "exited"
         return NodeState(status=self._status, incarnation=self._incarnation)
 
     async def create(self, image: str = "") -> None:
         """Create the container, optionally from a result of ``commit``."""
         self._status = "new"
+        self._is_stopping = False
         self.exists = True
         config = {**self.config, "Image": image} if image else self.config
         await self._engine.call("create_container_from_config", config, self._docker_name)
@@ -83,6 +87,7 @@ class Container:
         if self._status == "exited":
             await self.exit_code()  # Docker may not have noticed yet
         self._status = "starting"
+        self._is_stopping = False
         try:
             if self.before_start:
                 await self.before_start()
@@ -104,8 +109,9 @@ class Container:
 
     async def kill(self) -> None:
         previous, self._status = self._status, "killed"
-        if previous in ("new", "killed"):
+        if previous == "new" or (previous == "killed" and not self._is_stopping):
             return
+        self._is_stopping = False
         try:
             await self._call("kill")
         except HostError:
@@ -117,6 +123,19 @@ class Container:
         """Send the container's stop signal, and kill it if it does not exit in its grace period."""
         self._status = "killed"
         await self._call("stop", timeout=self.config.get("StopTimeout") or default_s)
+
+    async def begin_stop(self) -> tuple[str, float]:
+        """Send the stop signal. Return its name and the grace period, which ``kill`` must end."""
+        config = (await self._call("inspect_container"))["Config"]  # it includes the image's
+        stop_signal = config.get("StopSignal") or "SIGTERM"
+        self._is_stopping = True
+        try:
+            await self._call("kill", signal=stop_signal)
+        except HostError:
+            if procfs.is_running(self.pid, self._started):
+                raise
+        grace_s = config.get("StopTimeout")
+        return stop_signal, _GRACE_S if grace_s is None else grace_s
 
     async def pause(self) -> None:
         if self.state().status == "running":
