@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 
 _COUNT = click.IntRange(min=1)
 _COMPOSE_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
+_STANDALONE_RECOVERY_S = 0.1
 _NOT_REPEATED = (
     *("attempt", "as_json", "verbose", "junit", "minutes", "preload", "startup"),
     *("depth", "jobs", "dry_run", "snapshot"),
@@ -164,13 +165,15 @@ def _settings(function: Callable[..., Any]) -> Callable[..., Any]:
     return function
 
 
-def _only_check(
-    _context: click.Context, _: click.Parameter, checks: Sequence[str]
+def _only_command(
+    _context: click.Context, parameter: click.Parameter, commands: Sequence[str]
 ) -> str | None:
-    """Reject a second check, because the sweep could pass without running the first."""
-    if len(set(checks)) > 1:
-        raise click.BadParameter("a sweep has only one check. Combine the commands in a script")
-    return checks[0] if checks else None
+    """Reject a second command, because the sweep could pass without running the first."""
+    if len(set(commands)) > 1:
+        raise click.BadParameter(
+            f"a sweep has only one {parameter.name}. Combine the commands in a script"
+        )
+    return commands[0] if commands else None
 
 
 @click.command(
@@ -178,7 +181,7 @@ def _only_check(
     cls=Command,
     short_help="Test an application with a fault at each of its calls.",
     groups={
-        "Test": ("--act", "--check", "--attempt"),
+        "Test": ("--act", "--check", "--prepare", "--attempt"),
         "Application": (
             *("--load", "--system", "--compose"),
             *("--protect", "--setup", "--role", "--passive", "--preload", "--snapshot"),
@@ -202,6 +205,7 @@ def _only_check(
     examples=(
         "splitbrain sweep --load shop.py --act 'curl -fsX PUT {web}/orders/1'",
         "splitbrain sweep --load shop.py --act './buy {web}' --check './audit {db}'",
+        "splitbrain sweep --act './backup src {data}' --check 'diff -r src {data}/latest'",
     ),
 )
 @click.option(
@@ -211,12 +215,22 @@ def _only_check(
     required=True,
     metavar="COMMAND",
     help="The user's action. It runs without a shell, and {web} stands for the URL of the service web. "
-    "Repeat the flag to race several actions.",
+    "A command that keeps its files in {data} needs no service: it is killed at each change, and run "
+    "again. Repeat the flag to race several actions.",
+)
+@click.option(
+    "--prepare",
+    "preparation",
+    multiple=True,
+    callback=_only_command,
+    metavar="COMMAND",
+    help="A command that runs before the action in each attempt, without faults, for example to fill "
+    "{data}. Default: none.",
 )
 @click.option(
     "--check",
     multiple=True,
-    callback=_only_check,
+    callback=_only_command,
     metavar="COMMAND",
     help="A command that exits with 0 if the application's state is correct. Its variable "
     "SPLITBRAIN_ACT is ok, or unknown if the action failed after a fault. Default: none; the sweep "
@@ -350,6 +364,7 @@ def command(
     /,
     actions: tuple[str, ...],
     check: str | None,
+    preparation: str | None,
     load: tuple[str, ...],
     system: str | None,
     compose: tuple[str, ...],
@@ -389,13 +404,15 @@ def command(
     connection = take_connection()
     argv = [sys.executable, "-P", "-m", *shlex.split(_repeat_command(ctx, ()))]
     copy_command = CopyCommand(argv, Path.cwd(), dict(os.environ))  # before plugins change them
-    test = CommandTest(actions, check)
+    test = CommandTest(actions, check, preparation)
     given = {key: value for key, value in settings.items() if value is not None}
     if check is None:
         given = _without_check(given)
+    if _is_standalone(test, load, system, compose):  # no service can repair anything later
+        given.setdefault("recovery_s", _STANDALONE_RECOVERY_S)
     chosen = SweepSettings.of(given)
     application = _application(
-        load, system, compose, protect, setup, roles, passive, chosen.ready_s
+        test, load, system, compose, protect, setup, roles, passive, chosen.ready_s
     )
     if connection is not None:
         with (
@@ -440,7 +457,14 @@ def _without_check(given: dict[str, Any]) -> dict[str, Any]:
     return {"depth": "writes", "double": True, **given}
 
 
+def _is_standalone(
+    test: CommandTest, load: Sequence[str], system: str | None, compose: Sequence[str]
+) -> bool:
+    return "data" in test.placeholders and not (load or system or compose)
+
+
 def _application(
+    test: CommandTest,
     load: Sequence[str],
     system: str | None,
     compose: Sequence[str],
@@ -455,7 +479,11 @@ def _application(
         for flag, values in flags.items():
             if values:
                 raise RequestError(f"{flag} requires --compose")
-        return _stack_application(load, system, ready_s)
+        if _is_standalone(test, load, system, compose):
+            from splitbrain.campaigns.sweep.applications.standalone import StandaloneApplication
+
+            return StandaloneApplication()
+        return _stack_application(test, load, system, ready_s)
     if load or system:
         raise RequestError("--compose cannot be combined with --load or --system")
     from splitbrain.campaigns.sweep.applications.compose import ComposeApplication
@@ -477,11 +505,12 @@ def _application(
 
 
 def _stack_application(
-    load: Sequence[str], system: str | None, ready_s: float | None
+    test: CommandTest, load: Sequence[str], system: str | None, ready_s: float | None
 ) -> SweptApplication:
     from splitbrain.campaigns.sweep.applications.stack import StackApplication
     from splitbrain.runner import catalog as catalogs
     from splitbrain.systems.stack.definition import Stack
+    from splitbrain.systems.stack.templates import placeholders
 
     catalog = catalogs.load(load, catalogs.builtin())
     systems = {name: catalog.systems[name] for name in sorted(catalog.plugin_systems)}
@@ -489,14 +518,19 @@ def _stack_application(
     if not stacks:
         raise RequestError(
             'no stack was found. Define SYSTEMS = {"shop": splitbrain.Stack(...)} in a file, and '
-            "pass it with --load, or pass a Compose file with --compose"
+            "pass it with --load, or pass a Compose file with --compose. To sweep a command "
+            "without services, let it keep its files in {data}"
         )
     if system is None and len(stacks) > 1:
         raise RequestError(f"choose a stack with --system: {', '.join(stacks)}")
     name = system or next(iter(stacks))
     if name not in stacks:
         raise UnknownName("stack", name, stacks)
-    return StackApplication(stacks[name], catalog, name, ready_s=ready_s)
+    stack = stacks[name]
+    variables = (str(text) for text in stack.env.values())
+    shared = {each for text in variables for each in placeholders(text) if each != "data"}
+    has_data = any(each.rpartition(".")[2] == "data" for each in test.placeholders | shared)
+    return StackApplication(stack, catalog, name, ready_s=ready_s, has_action_data=has_data)
 
 
 def _run(driven: Driven, test: CommandTest) -> None:

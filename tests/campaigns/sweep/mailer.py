@@ -26,7 +26,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
 def discard(*_):
     job.unlink(missing_ok=True)
-    sys.exit()
+    raise SystemExit
 
 
 def discard_later(*_):

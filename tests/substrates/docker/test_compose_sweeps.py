@@ -189,7 +189,7 @@ def test_a_graceful_stop_uses_the_keys_of_the_service(tool, keys, exit_code, evi
     for service in services.values():
         service |= {"image": image_tag(), "expose": [80], "volumes": [".:/app:ro"]}
     (tool.directory / "compose.json").write_text(json.dumps({"services": services}))
-    done = tool.run(
+    done = tool.call(
         *("sweep", "--compose", "compose.json", "--protect", "mail", "--no-controls"),
         *("--act", "curl -fsX POST {web}", "--check", "sh -c 'curl -fs {mail} | grep ++'"),
         *("--nemesis", "graceful-stop", "--quiet-s", "0.3", "--recovery-s", "0.5"),

@@ -10,10 +10,12 @@ import subprocess
 import tempfile
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
+from splitbrain.campaigns.sweep.applications.action_data import DATA
 from splitbrain.campaigns.sweep.attempts.handle import Sweep
 from splitbrain.campaigns.sweep.attempts.observer import DOUBLE_OUTCOME, OUTCOME, outcomes_text
+from splitbrain.checkers.runs.node_crash import last_relevant_line
 from splitbrain.errors import CannotError, RequestError
 from splitbrain.substrates.tools import procfs
 from splitbrain.substrates.tools.child import describe_exit
@@ -31,17 +33,43 @@ class CommandFailed(Exception):
     """A command was killed, timed out, or could not be run by its shell."""
 
 
+class _Exit(NamedTuple):
+    """How a command has ended, with the last lines of its output."""
+
+    name: str
+    code: int
+    output: Sequence[str]
+
+    @property
+    def status(self) -> str:
+        return f"{self.name} ended with {describe_exit(self.code)}"
+
+    def __str__(self) -> str:
+        return "\n".join([self.status, *self.output[-_OUTPUT_LINES:]])
+
+
 class CommandTest:
     """Acts with one command, or races several, and then checks with another, if there is one.
+
+    An action with its own ``{data}`` is the program under test, so it is run again after a kill.
 
     Raises:
         RequestError: a command is malformed.
     """
 
-    def __init__(self, actions: Sequence[str], check: str | None) -> None:
+    def __init__(
+        self, actions: Sequence[str], check: str | None, preparation: str | None = None
+    ) -> None:
         self._actions = [_words("--act", action) for action in actions]
         self._check = () if check is None else _words("--check", check)
+        self._preparation = () if preparation is None else _words("--prepare", preparation)
         self._process: subprocess.Popen[bytes] | None = None
+        self._is_killed = False
+
+    @property
+    def placeholders(self) -> set[str]:
+        commands = (*self._actions, self._check, self._preparation)
+        return {name for words in commands for name in _placeholders_in(words)}
 
     @property
     def has_one_action(self) -> bool:
@@ -50,11 +78,14 @@ class CommandTest:
 
     def __call__(self, sweep: Sweep, label: str) -> None:
         application = sweep._attempt.application
-        for words in (*self._actions, self._check):
-            for word in words:
-                for name in placeholders(word):
-                    application.value(name)  # rejects an unknown name
+        for name in sorted(self.placeholders):
+            application.value(name)  # rejects an unknown name
         environment = {**os.environ, **application.environment(), procfs.LABEL: label}
+        if self._preparation:
+            argv = _expand(sweep, self._preparation)
+            ending = self._run(self._preparation[0], argv, environment)
+            if ending.code:
+                raise CommandFailed(f"in --prepare, {ending}")
         sweep._attempt.faults.client = self
         actions = [partial(self._act, sweep, words, environment) for words in self._actions]
         outcomes = [sweep.act(*actions)] if self.has_one_action else sweep.race(*actions)
@@ -64,25 +95,41 @@ class CommandTest:
         def check() -> None:
             if not self._check:  # only wait until the application is quiet
                 return
-            code, text = self._run(self._check[0], _expand(sweep, self._check), environment)
-            if code < 0 or code in _CANNOT_RUN:
-                raise CommandFailed(text)
-            if code:
-                raise AssertionError(text)
+            ending = self._run(self._check[0], _expand(sweep, self._check), environment)
+            if ending.code < 0 or ending.code in _CANNOT_RUN:
+                raise CommandFailed(str(ending))
+            if ending.code:
+                raise AssertionError(str(ending))
 
         check.__name__ = "the check" if self._check else "the wait for quiet"
         sweep.eventually(check)
 
     def _act(self, sweep: Sweep, words: Sequence[str], environment: Mapping[str, str]) -> None:
-        with sweep._attempt.action_traffic.recording(_expand(sweep, words)) as argv:
-            code, text = self._run(words[0], argv, environment)
-        if code:
-            raise CommandFailed(text)
+        control, traffic = sweep._attempt.schedule.control, sweep._attempt.action_traffic
+        ending = self._run_action(sweep, words, environment)
+        # A control that kills the command must keep its damage.
+        while self._is_killed and DATA in _placeholders_in(words) and not control:
+            traffic.has_rerun = True
+            ending = self._run_action(sweep, words, environment)
+            if ending.code and not self._is_killed:
+                error = last_relevant_line(ending.output) or ending.status
+                traffic.failed_rerun = traffic.failed_rerun or error
+                raise CommandFailed(f"it failed when it was run again: {error}")
+        if ending.code:
+            raise CommandFailed(str(ending))
 
-    def _run(
-        self, name: str, argv: Sequence[str], environment: Mapping[str, str]
-    ) -> tuple[int, str]:
-        """Return a command's exit status, and a description that ends with its output."""
+    def _run_action(
+        self, sweep: Sweep, words: Sequence[str], environment: Mapping[str, str]
+    ) -> _Exit:
+        """The files of racing commands are not reported, because no kill could strike them."""
+        control = sweep._attempt.schedule.control
+        is_alone = self.has_one_action and not (control and control.kind == "double")
+        self._is_killed = False
+        traffic = sweep._attempt.action_traffic
+        with traffic.recording(_expand(sweep, words), reports_files=is_alone) as argv:
+            return self._run(words[0], argv, environment)
+
+    def _run(self, name: str, argv: Sequence[str], environment: Mapping[str, str]) -> _Exit:
         with tempfile.TemporaryFile() as output:
             try:
                 process = self._process = subprocess.Popen(
@@ -104,11 +151,10 @@ class CommandTest:
                 process.wait()
             output.seek(max(0, output.tell() - _OUTPUT_BYTES))
             lines = output.read().decode(errors="replace").strip().splitlines()
-        return code, "\n".join(
-            [f"{name} ended with {describe_exit(code)}", *lines[-_OUTPUT_LINES:]]
-        )
+        return _Exit(name, code, lines)
 
     async def kill(self) -> bool:
+        self._is_killed = True
         return await self._change_state(signal.SIGKILL, "ZX")
 
     async def pause(self) -> bool:
@@ -131,6 +177,10 @@ class CommandTest:
                 return True
             await asyncio.sleep(0.01)
         return False
+
+
+def _placeholders_in(words: Sequence[str]) -> set[str]:
+    return {name for word in words for name in placeholders(word)}
 
 
 def _expand(sweep: Sweep, words: Sequence[str]) -> list[str]:

@@ -543,6 +543,7 @@ class Sweeper:
         services = self._application.services.items()
         owners = {name for name, nodes in services if programs.intersection(nodes)}
         findings.killable = owners - self._application.protected
+        findings.servers = {name: len(nodes) for name, nodes in services if name not in owners}
         findings.has_programs = bool(owners)
         findings.has_active_programs = bool(owners - self._application.passive)
         findings.parallel = sum(attempt.is_parallel for attempt in records.attempts)

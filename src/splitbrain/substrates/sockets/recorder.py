@@ -24,6 +24,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import functools
 import importlib
 import json
 import os
@@ -35,6 +36,7 @@ import struct
 import sys
 import threading
 from collections.abc import Callable, Collection, Iterator, Mapping, MutableMapping, Sequence
+from typing import Any
 
 if __package__:
     from splitbrain.substrates.sockets import (
@@ -93,10 +95,15 @@ def command_prefix(
 
 
 def exec_prefix(
-    path: str, proxy_ports: Collection[int], *, uses_ptrace: bool = True
+    path: str,
+    proxy_ports: Collection[int],
+    *,
+    files: Mapping[str, object] | None = None,
+    uses_ptrace: bool = True,
 ) -> list[str]:
     """Return the words that record a command without a keeper. It keeps its parent and its PID."""
-    arguments = (os.path.dirname(__file__), path, json.dumps([list(proxy_ports), uses_ptrace]))
+    options = json.dumps([list(proxy_ports), files, uses_ptrace])
+    arguments = (os.path.dirname(__file__), path, options)
     return [sys.executable, "-I", "-S", "-c", _BOOTSTRAP.format("execute"), *arguments]
 
 
@@ -291,16 +298,7 @@ def main() -> None:
     reason = _reason_to_abstain(program[0])
     if not reason and uses_ptrace:
         try:
-            holder = None
-            if files:
-                holder = file_changes.FileChanges(**files, on_gap=recorder.write_gap)
-            interceptor = interception.Interceptor(
-                _CALLS[role],
-                recorder.record_call,
-                recorder.write_off,
-                recorder.write_late,
-                holder,
-            )
+            interceptor = _interceptor(role, recorder, files)
         except OSError as error:
             reason = str(error.strerror)
     if reason:
@@ -313,6 +311,15 @@ def main() -> None:
         keeper.main(interceptor.enter, interceptor.wait)
     else:
         keeper.main(_serve_in_thread(_CALLS[role], recorder))
+
+
+def _interceptor(
+    role: str, recorder: _Recorder, files: Mapping[str, Any] | None
+) -> interception.Interceptor:
+    holder = file_changes.FileChanges(**files, on_gap=recorder.write_gap) if files else None
+    return interception.Interceptor(
+        _CALLS[role], recorder.record_call, recorder.write_off, recorder.write_late, holder
+    )
 
 
 def _serve_in_thread(calls: Collection[str], recorder: _Recorder) -> Callable[[], None]:
@@ -338,7 +345,7 @@ def _disable_leak_checks(environment: MutableMapping[str, str]) -> None:
 def execute() -> None:
     """Run with the arguments of ``exec_prefix``, followed by the command that replaces this process."""
     path, options, *command = sys.argv[1:]
-    ports, uses_ptrace = json.loads(options)
+    ports, files, uses_ptrace = json.loads(options)
     with open("/proc/self/environ", "rb") as file:  # Python may have added a locale
         entries = os.fsdecode(file.read()).split("\0")
     environment = dict(entry.partition("=")[::2] for entry in entries if entry)
@@ -349,9 +356,12 @@ def execute() -> None:
         elif not uses_ptrace:
             if connection := _start_observer(_serve, recorder):
                 notification.enter(_CALLS["program"], connection)
-        elif (connection := _start_observer(_trace, recorder)) and connection.recv(1):
-            interception.install(_CALLS["program"])
-            _disable_leak_checks(environment)
+        else:
+            connection = _start_observer(functools.partial(_trace, files), recorder)
+            if connection and connection.recv(1):
+                file_calls = file_changes.FileChanges.calls if files else ()
+                interception.install([*_CALLS["program"], *file_calls])
+                _disable_leak_checks(environment)
     except OSError as error:
         recorder.write_off(str(error.strerror))
     for ignored_by_python in (signal.SIGPIPE, signal.SIGXFSZ):
@@ -394,11 +404,11 @@ def _serve(_pid: int, connection: socket.socket, recorder: _Recorder) -> None:
     notification.serve(_CALLS["program"], connection, recorder.record_call)
 
 
-def _trace(pid: int, connection: socket.socket, recorder: _Recorder) -> None:
+def _trace(
+    files: Mapping[str, Any] | None, pid: int, connection: socket.socket, recorder: _Recorder
+) -> None:
     try:
-        interceptor = interception.Interceptor(
-            _CALLS["program"], recorder.record_call, recorder.write_off, recorder.write_late
-        )
+        interceptor = _interceptor("program", recorder, files)
     except OSError as error:
         recorder.write_off(str(error.strerror))
         return

@@ -90,6 +90,8 @@ class ActionTraffic:
         is_tracing: whether commands start under a recorder.
         uses_ptrace: whether that recorder uses ptrace, or only seccomp.
         has_tracer: whether a command has started under one.
+        has_rerun: whether a command has been run again after a kill.
+        failed_rerun: the error of the first one that then failed.
     """
 
     def __init__(self, application: SweptApplication) -> None:
@@ -111,6 +113,8 @@ class ActionTraffic:
         self.is_tracing = True
         self.uses_ptrace = True
         self.has_tracer = False
+        self.has_rerun = False
+        self.failed_rerun = ""
         self._is_acting = False
         _is_exempt.set(True)
 
@@ -213,7 +217,7 @@ class ActionTraffic:
             self._escapes.add(record.to_outside(CLIENT))
 
     @contextlib.contextmanager
-    def recording(self, argv: Sequence[str]) -> Iterator[Sequence[str]]:
+    def recording(self, argv: Sequence[str], *, reports_files: bool) -> Iterator[Sequence[str]]:
         """Yield the arguments with which to run the command of an action."""
         self._is_command = True
         if not (self.is_tracing and shutil.which(argv[0])):
@@ -221,11 +225,13 @@ class ActionTraffic:
             return
         with tempfile.NamedTemporaryFile() as file:
             try:
-                ports = self._application.ports
-                yield [
-                    *recorder.exec_prefix(file.name, ports, uses_ptrace=self.uses_ptrace),
-                    *argv,
-                ]
+                prefix = recorder.exec_prefix(
+                    file.name,
+                    self._application.ports,
+                    files=self._application.action_files if reports_files else None,
+                    uses_ptrace=self.uses_ptrace,
+                )
+                yield [*prefix, *argv]
             finally:
                 records = RecordFile(Path(file.name)).read()
                 self._records.update(records)
@@ -240,7 +246,15 @@ class ActionTraffic:
         remarks = []
         if self._gap:
             summary = "the processes of the actions sent nothing outside the stack"
+            if self._application.action_files is not None:
+                summary += ", and made no unrecorded change to files"
             remarks.append(Remark(Label.ASSUMED, f"{summary} ({self._gap})", summary))
+        if self.has_rerun:
+            text = "the files between a kill and the next run of the action"
+            remarks.append(Remark(Label.UNCHECKED, text))
+        if self.failed_rerun:
+            text = f"the action failed when it was run again after a kill: {self.failed_rerun}"
+            remarks.append(Remark(Label.WARNING, text))
         if self._libraries:
             text = (
                 f"native code in the test's process ({', '.join(sorted(self._libraries))}) sent "

@@ -84,6 +84,8 @@ class SweptApplication(Protocol):
             in the path of a log or a PID file.
         links: the caller's node (or ``client``) and the callee's node (or ``files``) of each link.
             This and the following attributes are available after ``open``.
+        action_files: the arguments of ``FileChanges`` for an action's command, if its changes to
+            files are calls. It then has its own data directory, as if it were the node ``client``.
         setups: the services whose setup runs in each attempt.
         volatile: the servers whose data a snapshot may not hold.
         has_snapshot: whether ``save_snapshot`` has succeeded.
@@ -100,6 +102,7 @@ class SweptApplication(Protocol):
     passive: frozenset[str]
     given_data: frozenset[str]
     links: Mapping[str, tuple[str, str]]
+    action_files: Mapping[str, object] | None
     setups: frozenset[str]
     volatile: frozenset[str]
     has_snapshot: bool

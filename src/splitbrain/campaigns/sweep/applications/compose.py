@@ -78,6 +78,7 @@ class ComposeApplication:
     """
 
     proxies: Proxies
+    action_files: Mapping[str, object] | None = None
     given_data = frozenset[str]()
     limit_without_ptrace = ""
     untraced_limit = (

@@ -45,8 +45,8 @@ class ProgramDisks:
             return None
         if not isinstance(application, HasDataDirectories):
             raise Unsupported(
-                f"the fault {fault} is not supported in a sweep of a Compose project. Remove it "
-                "from nemesis, or run the programs as the commands of a stack"
+                f"the fault {fault} is not supported in a sweep of a Compose project or of a single "
+                "command. Remove it from nemesis, or run the programs as the commands of a stack"
             )
         if problem := why_impossible():
             raise Unsupported(f"the fault {fault} requires a FUSE file system: {problem}")

@@ -15,6 +15,7 @@ from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
+from splitbrain.campaigns.sweep.applications.action_data import DATA, ActionData
 from splitbrain.campaigns.sweep.applications.application import (
     Bypass,
     LocalProgram,
@@ -114,6 +115,7 @@ class StackApplication:
 
     Args:
         ready_s: the sweep's setting. It overrides the option ``ready-seconds`` of the services.
+        has_action_data: whether the action is a command whose changes to files are calls.
 
     Raises:
         RequestError: the stack is invalid.
@@ -124,6 +126,7 @@ class StackApplication:
     links: Mapping[str, tuple[str, str]]
     proxies: Proxies
     ports: Collection[int]
+    action_files: Mapping[str, object] | None = None
     volatile = frozenset[str]()
     limit_without_ptrace = (
         "changes to files were not observed, and got no faults; connections were still observed, "
@@ -144,7 +147,10 @@ class StackApplication:
         name: str = "stack",
         *,
         ready_s: float | None = None,
+        has_action_data: bool = False,
     ) -> None:
+        self._has_action_data = has_action_data
+        self._action_data: ActionData | None = None
         stack = _without_fsync(without_clients(stack))
         self._stack = stack
         self.services = {name: nodes_of(stack, name) for name in stack.services}
@@ -218,6 +224,11 @@ class StackApplication:
         self._preloaders = [Preloader(testbed.node(name).host) for name in self.programs]
         links = await self._open_links(("", *server.ports)) | await self._open_reader_links()
         self._finder = BypassFinder(await self._members(), links, self.proxies.counts)
+        if self._has_action_data:
+            self._action_data = ActionData(testbed.files)
+            shared = [testbed.node(name).data_dir for name in self.programs]
+            self.action_files = await self._action_data.open(self.proxies, shared)
+            self.links = {**self.links, **ActionData.links}
         self.ports = {port for ends in links.values() for port in ends}
         self._running = RunningStack(
             self._stack,
@@ -372,6 +383,8 @@ class StackApplication:
             restorers = self._snapshot_restorers if from_snapshot else self._restorers
             await gather_all(restore() for restore in restorers)
         self._is_fresh = False
+        if self._action_data is not None:
+            await self._action_data.reset()
         assert self._finder is not None
         self._finder.begin_attempt()
         await gather_all(
@@ -432,6 +445,8 @@ class StackApplication:
         return any(map(os.listdir, filter(os.path.isdir, directories)))
 
     async def read_files(self, node: str) -> ProgramFiles:
+        if node == CLIENT and self._action_data is not None:
+            return await self._action_data.read()
         contents = await asyncio.to_thread(read_directory, self.node(node).data_dir)
         service = node.rpartition("-")[0]
         owner = node if len(self.services[service]) > 1 else service
@@ -509,6 +524,8 @@ class StackApplication:
         return remarks
 
     def value(self, placeholder: str) -> str:
+        if placeholder == DATA and self._action_data is not None:
+            return self._action_data.directory
         return self._view.value(placeholder)
 
     def environment(self) -> Mapping[str, str]:

@@ -176,8 +176,6 @@ class SweepAttempt:
     ) -> None:
         self._request = request
         self.action_traffic = action_traffic
-        action_traffic.is_tracing = request.is_traced
-        action_traffic.uses_ptrace = request.uses_ptrace
         self._disks = disks
         self._recorded = recorded
         self.application = application
@@ -287,6 +285,11 @@ class SweepAttempt:
             includes_servers=self.schedule == NO_FAULTS,
             uses_ptrace=self._request.uses_ptrace or needs_files,
         )
+        needs_action_files = any(
+            step.point.name[:2] == (CLIENT, FILES) for step in self.faults.waiting
+        )
+        self.action_traffic.is_tracing = self._request.is_traced or needs_action_files
+        self.action_traffic.uses_ptrace = self._request.uses_ptrace or needs_action_files
 
     def time_ns(self) -> int:
         return self.traffic.time_ns()
@@ -580,8 +583,8 @@ class SweepAttempt:
                 )
                 links = [
                     link
-                    for link, (caller, _) in self.application.links.items()
-                    if caller == CLIENT
+                    for link, (caller, callee) in self.application.links.items()
+                    if caller == CLIENT and callee != FILES
                 ]
                 for state in (LinkState(reset=True), LinkState()):
                     await self.application.proxies.set(dict.fromkeys(links, state))

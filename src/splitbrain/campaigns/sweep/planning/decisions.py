@@ -84,6 +84,8 @@ def disk_fault_sides(
     reply, or with a write of its own, as when it removes a job from a queue.
     """
     if call.is_file:
+        if call.node == CLIENT:
+            return []
         if call.outcome == "error" or (fault == "disk-full" and call.change in _WITHOUT_SPACE):
             return []
         if fault != "power" and call.change in (

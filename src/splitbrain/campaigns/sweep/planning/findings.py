@@ -46,6 +46,7 @@ class SweepFindings:
         missing: describes the usual writes that the attempt ``shown`` has not made.
         remarks: further lines of the verdict.
         killable: the programs that are not protected. Faults have killed those in ``killed``.
+        servers: the number of nodes of each service that is not a program.
         has_active_programs: whether any program is not declared passive.
         unrepeated: how many faults were dropped, because their call varies and did not recur.
         unsettled: in how many attempts the application never became quiet.
@@ -82,6 +83,7 @@ class SweepFindings:
     has_race: bool = False
     killable: set[str] = field(default_factory=set)
     killed: set[str] = field(default_factory=set)
+    servers: dict[str, int] = field(default_factory=dict)
     has_programs: bool = False
     has_active_programs: bool = False
     uses_snapshot: bool = False

@@ -10,7 +10,7 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from splitbrain.campaigns.sweep.calls import Observed
+from splitbrain.campaigns.sweep.calls import CLIENT, Observed
 
 _RUNTIME_FILE: Final = re.compile(r"^(?:/var)?/(?:tmp|run)/|\bpid$")
 
@@ -20,7 +20,7 @@ def storing_programs(calls: Sequence[Observed], given_data: frozenset[str]) -> f
 
     Those in ``given_data`` count whatever they do, because they may save their state only at exit.
     """
-    changes = [call for call in calls if call.shows_storage]
+    changes = [call for call in calls if call.shows_storage and call.node != CLIENT]
     acting = {call.name.caller for call in changes if call.is_in_action and not call.is_idle}
     keeping = {caller for caller, name in _remaining(changes) if not _RUNTIME_FILE.search(name)}
     return given_data | acting | keeping

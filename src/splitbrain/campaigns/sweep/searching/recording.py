@@ -332,6 +332,9 @@ class HabitRecorder:
         elif all(call.is_idle for call in first.traffic.calls):
             text = "the test's actions caused no call through the proxy"
             advice = "connect to the services at the URLs that the sweep provides"
+            if not self._application.services:
+                text = "the action changed no file in {data}"
+                advice = "make the command keep its files in {data}"
             if self._settings.exclude:
                 advice += ", or exclude fewer calls"
         else:

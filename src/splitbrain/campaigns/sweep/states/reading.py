@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
 from splitbrain.campaigns.sweep.applications.application import ProgramFiles, SweptApplication
+from splitbrain.campaigns.sweep.calls import CLIENT
 from splitbrain.campaigns.sweep.states.changes import StateChange
 from splitbrain.campaigns.sweep.states.files import changed_files
 from splitbrain.campaigns.sweep.states.servers import READERS, ServerAccess
@@ -63,6 +64,8 @@ async def read_state(
         except Exception as error:  # noqa: BLE001 - as above
             state.unread[service] = _reason(error)
 
+    if application.action_files is not None:
+        await read_files(CLIENT, CLIENT)
     await asyncio.gather(
         *(read_server(service, url) for service, url in application.server_urls().items()),
         *(

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from splitbrain.campaigns.sweep.calls import (
+    CLIENT,
     DEFAULT_FAULTS,
     DISK_FAULTS,
     FAULT_SIDES,
@@ -28,6 +29,7 @@ from splitbrain.results.verdict_layout import Label
 _EXAMPLES_MAX: Final = 3
 _FAMILIAR_FAULTS: Final = ("kill", "lost-reply", "pause", "partition", "power")
 """The preferred examples of the faults that were not tried."""
+_STALLS: Final = ("late-request", "pause", "partition", "silent-partition")
 _HARMLESS: Final = (Treatment.OBSERVER, Treatment.UNCHANGED)
 """A fault at such a call could not reveal a bug, so the brief form does not count them."""
 
@@ -42,6 +44,7 @@ def limit_remarks(
     if settings.faults:
         yield from _skipped_calls(plan)
         yield from _untried_faults(findings, plan, settings)
+        yield from _faults_beyond_reach(findings, plan, settings)
     else:
         yield Remark(Label.UNTESTED, "all faults")
     yield from _spared_programs(findings, plan, settings)
@@ -125,6 +128,30 @@ def _untried_faults(
         yield Remark(Label.UNTESTED, text, OMITTED)
     if names := [*omitted, *unrequested, *unreached]:
         yield Remark(Label.UNTESTED, OMITTED, _kinds_text(names))
+
+
+def _faults_beyond_reach(
+    findings: SweepFindings, plan: SweepPlan, settings: SweepSettings
+) -> Iterator[Remark]:
+    """Name the ordinary events that apply to this application, but that no attempt causes."""
+    calls = [entry.call for entry in covered_calls(plan)]
+    if not _faults_in(findings.passed).isdisjoint(_STALLS):
+        yield Remark(Label.UNTESTED, f"stalls of more than {settings.stall_s:g} s (stall_s)")
+    events = []
+    callees = {call.name.callee for call in calls}
+    if servers := [name for name in findings.servers if name in callees]:
+        events.append("server restarts")
+    if any(findings.servers[name] > 1 for name in servers):
+        events.append("replica lag")
+    has_messages = any(call.is_possible_write and not call.is_file for call in calls)
+    if has_messages and findings.has_programs:
+        events.append("redelivery of old messages")
+    if any(call.change == "commit" for call in calls):
+        events.append("a busy SQLite database")
+    if any(call.is_file and call.node == CLIENT for call in calls):
+        events.append("disk faults at the action's files")
+    if events:
+        yield Remark(Label.UNTESTED, f"{and_list(events)}, which no sweep causes")
 
 
 def _kinds_text(names: Sequence[str]) -> str:

@@ -1,0 +1,73 @@
+"""Sweeps of a command's own changes to files."""
+
+import json
+import re
+import shlex
+
+import pytest
+
+pytestmark = pytest.mark.processes
+
+IN_PLACE = 'sorted=$(sort "$1") && echo "$sorted" > "$1"'
+RENAMING = 'sort "$1" > "$1.new" && mv "$1.new" "$1"'
+LOCKING = f'mkdir "$1.lock" && {RENAMING} && rmdir "$1.lock"'
+
+
+def sweep(tool, script, *flags, data="{data}"):
+    (tool.directory / "list.txt").write_text("pears\napples\n")
+    (tool.directory / "tidy.sh").write_text(script)
+    return tool.call(
+        *("sweep", "--prepare", f"cp list.txt {data}", "--act", f"sh tidy.sh {data}/list.txt"),
+        *("--depth", "writes", *flags),
+    )
+
+
+def test_a_file_that_is_rewritten_in_place_is_lost_and_the_attempt_can_be_repeated(tool):
+    done = sweep(tool, IN_PLACE, "--check", "grep pears {data}/list.txt")
+    assert done.returncode == 1, done
+    assert re.search(r"fault +client -> files +write list.txt +client was killed", done.stdout)
+    _, *command = shlex.split(re.search("to repeat this attempt: (.*)", done.stdout)[1])
+    assert tool.call(*command).returncode == 1
+    assert not list(tool.store.glob("sweep/*/data"))
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize(
+    ("script", "check", "code", "evidence"),
+    [
+        (RENAMING, "sort -c {data}/list.txt", 0, "unchecked +the files between a kill and"),
+        (LOCKING, "sort -c {data}/list.txt", 1, "when it was run again: mkdir: .* File exists"),
+        (
+            LOCKING,
+            "grep pears {data}/list.txt",
+            0,
+            "warning +the action failed when it was run",
+        ),
+        ("true", "true", 3, "the action changed no file in {data}"),
+    ],
+)
+def test_a_killed_command_is_run_again_before_the_check(tool, script, check, code, evidence):
+    done = sweep(tool, script, "--check", check)
+    assert done.returncode == code, done
+    assert re.search(evidence, done.stdout), done
+
+
+@pytest.mark.deep
+def test_a_lost_file_is_a_lead_without_a_check(tool):
+    done = sweep(tool, IN_PLACE, "--no-double", "--json")
+    (lead,) = json.loads(done.stdout)["leads"]
+    assert "list.txt" in lead["text"]
+
+
+@pytest.mark.deep
+def test_an_action_that_changes_the_files_of_a_service_is_killed_but_not_run_again(tool):
+    (tool.directory / "stack.py").write_text(
+        "import splitbrain as sb\n"
+        "web = sb.Service(command='{python} -m http.server -b {host} {port}', passive=True)\n"
+        "SYSTEMS = {'site': sb.Stack({'web': web})}"
+    )
+    check = "sort -c {web.data}/list.txt"
+    flags = ("--load", "stack.py", "--check", check, "--recovery-s", "0.1")
+    done = sweep(tool, RENAMING, *flags, data="{web.data}")
+    assert done.returncode == 1, done
+    assert "the action raised CommandFailed: sh ended with signal SIGKILL" in done.stdout
