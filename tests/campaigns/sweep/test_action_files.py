@@ -1,6 +1,5 @@
 """Sweeps of a command's own changes to files."""
 
-import json
 import re
 import shlex
 
@@ -35,8 +34,8 @@ def test_a_file_that_is_rewritten_in_place_is_lost_and_the_attempt_can_be_repeat
 @pytest.mark.parametrize(
     ("script", "check", "code", "evidence"),
     [
-        (RENAMING, "sort -c {data}/list.txt", 0, "unchecked +the files between a kill and"),
-        (LOCKING, "sort -c {data}/list.txt", 1, "when it was run again: mkdir: .* File exists"),
+        (RENAMING, "sort -c {data}/list.txt", 0, "the files between a kill and the next run"),
+        (LOCKING, "sort -c {data}/list.txt", 1, "when it was run again: mkdir: cannot create"),
         (
             LOCKING,
             "grep pears {data}/list.txt",
@@ -54,9 +53,8 @@ def test_a_killed_command_is_run_again_before_the_check(tool, script, check, cod
 
 @pytest.mark.deep
 def test_a_lost_file_is_a_lead_without_a_check(tool):
-    done = sweep(tool, IN_PLACE, "--no-double", "--json")
-    (lead,) = json.loads(done.stdout)["leads"]
-    assert "list.txt" in lead["text"]
+    done = sweep(tool, IN_PLACE)
+    assert re.search("lead +1. .*`list.txt` in client", done.stdout), done
 
 
 @pytest.mark.deep

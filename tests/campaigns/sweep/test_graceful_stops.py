@@ -33,7 +33,7 @@ def test_mail(sweep):
         assert not queued.ok or "/send" in json.load(urlopen(sweep.url("mail")))
 """
 MAILER = "{python} mailer.py {port} {data}"
-LOST = r"failure INVALID: the test failed after a graceful stop\n.*exited before the request arrived"
+LOST = r"failure INVALID: is_sent failed after a graceful stop\n.*exited before the request arrived"
 
 
 @pytest.mark.processes

@@ -226,7 +226,7 @@ def test_a_write_that_load_may_have_caused_is_sampled_until_it_occurs_alone():
     assert not unswept_writes(plan.ledger, IdleCalls(), plan.depth)
 
     plan.account(AttemptSchedule(), [timer])
-    assert {each.steps[0].fault for each in plan.remaining} == GENERAL_FAULTS
+    assert {each.steps[0].fault for each in plan.remaining} == {*GENERAL_FAULTS, GRACEFUL_STOP}
     assert unswept_writes(plan.ledger, IdleCalls(), plan.depth) == [timer]
 
 

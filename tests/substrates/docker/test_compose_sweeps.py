@@ -170,7 +170,7 @@ def counters(tool):
     ("keys", "exit_code", "evidence"),
     [
         ({"stop_signal": "SIGINT"}, 1, r"web-1 exited within \S+ s of SIGINT"),
-        ({"stop_grace_period": "1s"}, 0, r"tested +\d graceful stops"),
+        ({"stop_grace_period": "1s"}, 0, "tested +1 graceful stop"),
     ],
 )
 def test_a_graceful_stop_uses_the_keys_of_the_service(tool, keys, exit_code, evidence):
@@ -193,6 +193,8 @@ def test_a_graceful_stop_uses_the_keys_of_the_service(tool, keys, exit_code, evi
         *("sweep", "--compose", "compose.json", "--protect", "mail", "--no-controls"),
         *("--act", "curl -fsX POST {web}", "--check", "sh -c 'curl -fs {mail} | grep ++'"),
         *("--nemesis", "graceful-stop", "--quiet-s", "0.3", "--recovery-s", "0.5"),
+        *("--attempt", "graceful-stop at before-request(web->mail POST /render)#1"),
+        timeout_s=400,
     )
     assert done.returncode == exit_code, done.stdout + done.stderr
     assert re.search(evidence, done.stdout), done.stdout
