@@ -240,11 +240,12 @@ def unknown_function(invoke: Op, what: str, functions: Iterable[str]) -> BadOper
 
     ``what`` names the modeled object, such as ``a set``.
     """
+    option = shlex.quote(f"f:NAME={invoke.f}") if invoke.f.isprintable() else "f:NAME=FUNCTION"
     return BadOperation(
         invoke,
         f"{what} does not support the function {invoke.f!r}, only "
         f"{', '.join(sorted(functions))}. Choose another --model, or rename the function "
-        f"with --field {shlex.quote(f'f:NAME={invoke.f}')}",
+        f"with --field {option}",
     )
 
 

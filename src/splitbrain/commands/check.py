@@ -40,6 +40,7 @@ from splitbrain.commands.output import (
 )
 from splitbrain.env.platforms import ALL_PLATFORMS
 from splitbrain.errors import HostError, RequestError
+from splitbrain.results.text import join_lines, shorten, visible
 from splitbrain.results.verdict_layout import Entry, Form, Label
 from splitbrain.runner.checking.options import (
     CheckOptions,
@@ -270,7 +271,7 @@ def command(
     for path_report in _reports(paths, request, start_s):
         reports.append(path_report)
         for note in path_report.notes:
-            click.echo(note, err=True)
+            click.echo(visible(join_lines(note)), err=True)
         for line in path_report.lines:
             click.echo(line)
     footprints = {
@@ -340,12 +341,12 @@ def _reports(paths: Sequence[Path], request: Request, start_s: float) -> Iterato
 
 def _report(request: Request, path: Path, start_s: float | None) -> PathReport:
     from splitbrain.checkers.observations import unchecked
-    from splitbrain.results.text import shorten, visible
     from splitbrain.runner.checking.check import check_path
     from splitbrain.runner.checking.evaluation import EXIT_CODES
 
     checked = check_path(path, request.options, _catalog(request.load), began=start_s)
-    lines = [] if request.as_json else [f"{checked.path}: {checked.sentence}"]
+    name = visible(join_lines(str(checked.path)))
+    lines = [] if request.as_json else [f"{name}: {checked.sentence}"]
     notes: Sequence[str] = checked.notes
     is_valid = checked.result.verdict == VALID
     has_unused_fields = "unused_fields" in checked.result.stats

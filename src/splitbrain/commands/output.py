@@ -14,7 +14,7 @@ import msgspec
 from splitbrain.checkers.verdict import Result, worst
 from splitbrain.contracts.settings import size_text
 from splitbrain.errors import SplitbrainError, report_unexpected
-from splitbrain.results.text import plural, visible
+from splitbrain.results.text import one_line_command, plural, visible
 from splitbrain.results.verdict_layout import Entry, Form, Label
 
 if TYPE_CHECKING:
@@ -73,7 +73,8 @@ def print_finished(
     from splitbrain.runner.printed_verdict import printed_verdict
 
     if not finished.valid and finished.repeat_command:
-        more = [*more, Entry(Label.NEXT, f"to repeat it: {finished.repeat_command}")]
+        command = one_line_command(finished.repeat_command)
+        more = [*more, Entry(Label.NEXT, f"to repeat it: {command}")]
     click.echo(printed_verdict(finished, form, more, verbose_flag=verbose_flag))
 
 

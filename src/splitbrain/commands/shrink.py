@@ -16,7 +16,7 @@ from splitbrain.commands.flags import JSON, LOAD, MINUTES, STORE, VERBOSE
 from splitbrain.commands.help import Command
 from splitbrain.commands.output import LiveLine, exit_with, run_row, shrunk_text
 from splitbrain.env.platforms import LINUX_AND_MACOS
-from splitbrain.results.text import plural
+from splitbrain.results.text import one_line_command, plural
 from splitbrain.results.verdict_layout import Entry, Form, Label, paragraph
 
 if TYPE_CHECKING:
@@ -150,4 +150,6 @@ def _entries(result: SmallRun, target: str) -> Iterator[Entry]:
     )
     yield Entry("", f"to keep a pytest test for the bug: copy {result.test}")
     if result.finished.repeat_command:
-        yield Entry("", f"to repeat it: {result.finished.repeat_command}", Form.FULL)
+        yield Entry(
+            "", f"to repeat it: {one_line_command(result.finished.repeat_command)}", Form.FULL
+        )

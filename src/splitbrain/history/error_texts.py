@@ -58,8 +58,9 @@ def meaning_of(text: str, stated: Mapping[str, str] = {}) -> str | None:
 
 
 def typed_part(text: str) -> str:
-    """Return a part of an error that an option can name, because it is short and has no comma."""
-    return max(text.split(","), key=len).strip()[:80]
+    """Return a part of an error that an option can name, and that a verdict prints exactly."""
+    printable = "".join(character if character.isprintable() else "," for character in text)
+    return max(printable.split(","), key=len).strip()[:80]
 
 
 @lru_cache(maxsize=1024)

@@ -508,6 +508,7 @@ def pytest_runtest_makereport(
 
 def _verdict_text(item: pytest.Item, result: WatchedResult) -> str:
     """Return the verdict with the commands that repeat the run. ``-v`` selects the full form."""
+    from splitbrain.results.text import one_line_command
     from splitbrain.results.verdict_layout import Entry, Form, Label
     from splitbrain.runner.printed_verdict import printed_verdict
 
@@ -517,9 +518,9 @@ def _verdict_text(item: pytest.Item, result: WatchedResult) -> str:
     substrate = item.config.getoption("--splitbrain-on")
     if substrate is not None:
         command += ["--splitbrain-on", substrate]
-    repeat = [Entry(Label.NEXT, f"to repeat it: {shlex.join(command)}")]
+    repeat = [Entry(Label.NEXT, f"to repeat it: {one_line_command(shlex.join(command))}")]
     if result.command is not None:
-        repeat.append(Entry("", f"without pytest: {result.command}"))
+        repeat.append(Entry("", f"without pytest: {one_line_command(result.command)}"))
     form = Form.of(verbose=item.config.getoption("verbose") > 0)
     return printed_verdict(result.finished, form, repeat, verbose_flag="-v")
 

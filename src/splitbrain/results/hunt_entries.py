@@ -91,7 +91,7 @@ def _symptom_text(symptom: str) -> str:
 
 def rate_text(finding: Finding) -> str:
     counts = finding.repetitions
-    seen = f"seen in {plural(finding.runs, 'run')}"
+    seen = f"seen {plural(finding.runs, 'time')}"  # one run can show several merged symptoms
     if not counts.tried:
         return f"not measured; {seen}"
     if finding.spec.is_simulated and finding.identical:

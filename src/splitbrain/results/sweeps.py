@@ -22,6 +22,7 @@ from splitbrain.checkers.verdict import Verdict
 from splitbrain.results.json_encoding import encode_json
 from splitbrain.results.provenance import Build
 from splitbrain.results.runs import write_bytes
+from splitbrain.results.text import one_line_command
 from splitbrain.results.verdict_layout import Entry, Form, Label, lay_out
 
 SWEEP_FILE: Final = "sweep.json"
@@ -261,8 +262,8 @@ def write_sweep(directory: Path, record: SweepRecord) -> None:
 
 def repeat_step(record: SweepRecord) -> Entry:
     """Return the line with the command for the attempt that the verdict describes, if there is one."""
-    text = f"to repeat this attempt: {record.repeat_command}" if record.repeat_command else ""
-    return Entry(Label.NEXT, text)
+    command = one_line_command(record.repeat_command)
+    return Entry(Label.NEXT, f"to repeat this attempt: {command}" if command else "")
 
 
 def sweep_text(

@@ -15,7 +15,9 @@ a value cannot hide, reorder or break the surrounding text.
 from __future__ import annotations
 
 import json
+import os
 import re
+import shlex
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Any
@@ -46,6 +48,32 @@ def join_lines(text: str) -> str:
     """Join the lines of a text. Repeated spaces stay, because they may be part of a value."""
     lines = (line.strip() for line in text.replace("\t", " ").splitlines())
     return " ".join(line for line in lines if line)
+
+
+_QUOTED_WORD = re.compile(r"""(?:'[^']*'|"'")+""")
+
+
+def one_line_command(command: str) -> str:
+    r"""Keep the meaning of a result of ``shlex.join`` that a verdict could not print exactly.
+
+    A shell without ``$'...'`` takes such a word for an unknown program or file.
+
+    >>> print(one_line_command(shlex.join(["sh", "-c", "rm 'a'\nls", "b c"])))
+    sh -c $'rm \x27a\x27\x0als' 'b c'
+    """
+    return _QUOTED_WORD.sub(_one_line_word, command)
+
+
+def _one_line_word(match: re.Match[str]) -> str:
+    if match[0].isprintable():
+        return match[0]
+    escaped = ""
+    for character in shlex.split(match[0])[0]:
+        if character.isprintable() and character not in "\\'":
+            escaped += character
+        else:
+            escaped += "".join(f"\\x{byte:02x}" for byte in os.fsencode(character))
+    return f"$'{escaped}'"
 
 
 _STRING_OR_NULL = re.compile(r'("[^"\\]*(?:\\.[^"\\]*)*")|null')

@@ -2,6 +2,7 @@
 
 import re
 import shlex
+import subprocess
 
 import pytest
 
@@ -49,6 +50,14 @@ def test_a_killed_command_is_run_again_before_the_check(tool, script, check, cod
     done = sweep(tool, script, "--check", check)
     assert done.returncode == code, done
     assert re.search(evidence, done.stdout), done
+
+
+def test_a_shell_reads_the_printed_command_of_an_action_with_several_lines(tool):
+    action = "sh -c 'touch $0/a\n\ttouch $0/b # \\n' {data}"
+    done = tool.call("sweep", "--act", action, "--check", "false")
+    command = re.search("to repeat this attempt: (.*)", done.stdout)[1]
+    words = subprocess.check_output(["bash", "-c", f"printf '%s\\0' {command}"], text=True)
+    assert words.split("\0")[:4] == ["splitbrain", "sweep", "--act", action]
 
 
 @pytest.mark.deep

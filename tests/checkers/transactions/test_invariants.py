@@ -420,8 +420,8 @@ def test_the_evidence_for_a_lost_update_has_both_transactions() -> None:
         (
             -1,
             (
-                "T1 committed between T2's conflict check at timestamp 8 and T2's commit, so T2 had "
-                "to abort"
+                "T1 committed between T2's conflict check at timestamp 8 and T2's commit, so T2 "
+                "should have aborted"
             ),
         ),
     ]

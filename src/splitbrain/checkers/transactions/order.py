@@ -208,11 +208,13 @@ def clash_anomaly(clash: Clash, gathered: Gathered, lines: Timelines) -> Anomaly
     elif clash.kind == "duplicate-commit-ts":
         reason = "two commits of the same key must have different timestamps"
     elif clash.kind in ("write-skew", "phantom", "not-serializable"):
-        reason = "T2 is serializable, so it had to abort after T1 changed what it had read"
+        reason = (
+            "T2 is serializable, so it should have aborted after T1 changed what it had read"
+        )
     else:
         reason = (
             f"T1 committed between T2's conflict check at timestamp {second.holds_from(key)} and "
-            "T2's commit, so T2 had to abort"
+            "T2's commit, so T2 should have aborted"
         )
     explanation = (
         f"{f'key {key}: ' if key else ''}{first_line.text}; {second_line.text}; {reason}"

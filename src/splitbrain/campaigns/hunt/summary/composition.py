@@ -34,7 +34,7 @@ from splitbrain.env.native_crash import CLIENT_PROGRAM_ADVICE
 from splitbrain.results.hunt_entries import entry_of
 from splitbrain.results.hunt_text import CLIENT_CRASHED, undecided_text
 from splitbrain.results.hunts import Finding, HuntOutput
-from splitbrain.results.text import and_list, plural, with_verdict
+from splitbrain.results.text import and_list, one_line_command, plural, with_verdict
 from splitbrain.results.verdict_layout import Entry, Form, Label, lay_out, paragraph, select
 
 _LINES_MAX: Final = 25
@@ -185,7 +185,7 @@ def _steps_for_findings(
 def _remedies(request: HuntRequest, result: HuntResult) -> Iterator[str]:
     """Yield how to resolve what keeps a hunt without findings from being valid."""
     if result.unconfirmed and (command := result.unconfirmed[0].short_command):
-        yield f"to repeat the failed run: {command}"
+        yield f"to repeat the failed run: {one_line_command(command)}"
     elif result.obstacles and undecided_reasons(result)[0] != CLIENT_CRASHED:
         yield undecided_text(undecided_reasons(result)[0])[1]
     if result.client_crashes:

@@ -10,7 +10,7 @@ from typing import Final
 from splitbrain.checkers.verdict import UNKNOWN
 from splitbrain.results.hunt_entries import damage_text, entry_of, rate_text, symptoms_text
 from splitbrain.results.hunts import Finding
-from splitbrain.results.text import split_details, without_verdict
+from splitbrain.results.text import one_line_command, split_details, without_verdict
 from splitbrain.results.verdict_layout import Entry, Label, is_evidence, paragraph
 
 _LINES_MAX: Final = 12
@@ -65,7 +65,7 @@ def next_steps(finding: Finding, hunt: Path, name: str) -> Iterator[str]:
     entry = entry_of(finding, hunt)
     if not entry.verify_command:
         if entry.next_command:
-            yield f"to reproduce {name}: {entry.next_command}"
+            yield f"to reproduce {name}: {one_line_command(entry.next_command)}"
         return
     if entry.next_command != entry.verify_command:
         yield f"to isolate the cause of {name}: {entry.next_command}"

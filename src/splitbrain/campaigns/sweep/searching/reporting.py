@@ -60,7 +60,8 @@ def report_states(
             checks += 1
             path = directory / starter.file_name(checks)
             write_bytes(path, starter.text.encode(errors="surrogateescape"))
-            record = replace(record, check=starter.text, check_usage=starter.usage(str(path)))
+            usage = starter.usage(str(path), has_check=findings.has_check)
+            record = replace(record, check=starter.text, check_usage=usage)
         elif starter:
             record = replace(record, check_usage=f"none is offered, because {starter}")
         leads.append(record)
@@ -153,10 +154,13 @@ def _remarks(trials: SweepTrials, comparison: StateComparison) -> Iterator[Remar
     changed = comparison.effects()
     if changed:
         names = list(dict.fromkeys(map(str, changed)))
+        has_stored_data = any(name.unit != "call" for name in changed)
         yield Remark(
             Label.CHECKED,
             f"the state was compared after each attempt; the test changes {_names(names)}",
-            "the stored data was compared after each fault",
+            "the stored data was compared after each fault"
+            if has_stored_data
+            else "the executed calls were counted after each fault, but no stored data changes",
         )
     else:
         trials.findings.has_visible_effect = False

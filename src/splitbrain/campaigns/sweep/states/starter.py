@@ -92,7 +92,7 @@ class StarterCheck(NamedTuple):
         suffix = "" if number == 1 else f"_{number}"
         return f"check{suffix}.sh" if self.language == "shell" else f"check_state{suffix}.py"
 
-    def usage(self, path: str) -> str:
+    def usage(self, path: str, *, has_check: bool) -> str:
         """Explain how to add the check to the test."""
         if self.language == "pytest":
             setting = ', and set fail_on="double"' if self.is_for_double else ""
@@ -102,7 +102,8 @@ class StarterCheck(NamedTuple):
             )
         words = ["sh", shlex.quote(path), *(f"{{{name}}}" for name in self.placeholders)]
         flags = " --fail-on double" if self.is_for_double else ""
-        return f"add --check {shlex.quote(' '.join(words))}{flags}"
+        verb = "combine your check with" if has_check else "add"
+        return f"{verb} --check {shlex.quote(' '.join(words))}{flags}"
 
 
 def starter_check(

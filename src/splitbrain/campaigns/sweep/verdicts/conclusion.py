@@ -14,7 +14,7 @@ from splitbrain.campaigns.sweep.planning.encryption import encryption_remarks
 from splitbrain.campaigns.sweep.planning.findings import SweepFindings
 from splitbrain.campaigns.sweep.planning.plan import SweepPlan
 from splitbrain.campaigns.sweep.remarks import OMITTED, Remark
-from splitbrain.campaigns.sweep.settings import SweepSettings
+from splitbrain.campaigns.sweep.settings import LEADS, SweepSettings
 from splitbrain.campaigns.sweep.verdicts.check import control_remarks
 from splitbrain.campaigns.sweep.verdicts.depth import depth_remarks
 from splitbrain.campaigns.sweep.verdicts.failure import failure_remarks
@@ -103,7 +103,7 @@ def _coverage(
     yield from findings.advice
     yield from tested_remarks(findings, plan, settings)
     yield from control_remarks(findings.controls)
-    yield from lead_steps(findings.leads)
+    yield from lead_steps(findings.leads, fails_on_leads=LEADS in settings.fail_on)
     yield from findings.tracer_remarks
     has_passes = findings.passed or findings.double_orders is not None
     limits = list(_limits(findings, plan, settings, flags))

@@ -7,7 +7,7 @@ from typing import Final
 
 from splitbrain.campaigns.sweep.remarks import OMITTED, Remark
 from splitbrain.results.sweeps import Lead
-from splitbrain.results.text import plural
+from splitbrain.results.text import one_line_command, plural
 from splitbrain.results.verdict_layout import Label
 
 _LEADS_MAX: Final = 5
@@ -45,17 +45,16 @@ def has_starter_check(lead: Lead) -> bool:
     return bool(lead.check) or lead.harm == "down"
 
 
-def lead_steps(leads: Sequence[Lead]) -> Iterator[Remark]:
+def lead_steps(leads: Sequence[Lead], *, fails_on_leads: bool) -> Iterator[Remark]:
     """Explain how to repeat the leads, and how to make them fail the test."""
     has_offered_check = has_shown_check = False
     for number, lead in enumerate(leads[:_LEADS_MAX], 1):
         purpose = f"to repeat lead {number}"
         if number == 1 and lead.harm != "down":
             purpose += ", a suspicious state that may be harmless"
-        yield Remark(
-            Label.NEXT, f"{purpose}: {lead.repeat_command}", None if number == 1 else OMITTED
-        )
-        if has_starter_check(lead):
+        command = one_line_command(lead.repeat_command)
+        yield Remark(Label.NEXT, f"{purpose}: {command}", None if number == 1 else OMITTED)
+        if lead.check or (lead.harm == "down" and not fails_on_leads):
             text = f"to make the test fail on lead {number}, {lead.check_usage}"
             yield Remark(Label.NEXT, text, OMITTED if has_offered_check else text)
             has_offered_check = True
@@ -73,7 +72,7 @@ def _explanation(lead: Lead) -> Iterator[Remark]:
     cause = lead.cause
     if lead.attempts > 1:
         cause += f" (and in {plural(lead.attempts - 1, 'other attempt')})"
-    doubt = "" if lead.is_repeated else "; the sweep could not repeat it"
+    doubt = "" if lead.is_repeated else "; it has not been confirmed by a repetition"
     yield Remark("", cause + doubt, lead.cause + doubt)
     if lead.rows:
         yield from (Remark("", line, OMITTED) for line in _table(lead, _ROWS_MAX))

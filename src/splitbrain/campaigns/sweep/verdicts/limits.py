@@ -151,7 +151,7 @@ def _faults_beyond_reach(
     if any(call.is_file and call.node == CLIENT for call in calls):
         events.append("disk faults at the action's files")
     if events:
-        yield Remark(Label.UNTESTED, f"{and_list(events)}, which no sweep causes")
+        yield Remark(Label.UNTESTED, f"{and_list(events)}, which sweeps cannot inject")
 
 
 def _kinds_text(names: Sequence[str]) -> str:
