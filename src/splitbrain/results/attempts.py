@@ -230,7 +230,7 @@ def _previous_change(earlier: Sequence[Event], struck: Event) -> list[Event]:
 
 def _effective_ns(call: Event) -> int:
     """A blocking pop belongs at its reply, and a delayed request before its retries."""
-    is_delayed = call["fault"] in ("late-request", "pause", "silent-partition", "graceful-stop")
+    is_delayed = call["fault"] in ("late-request", "pause", "silent-partition")
     if is_delayed or not call["replied_ns"]:
         return int(call["time_ns"])
     return int(call["replied_ns"])

@@ -3,6 +3,7 @@
 import re
 import shlex
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -28,7 +29,6 @@ def test_a_file_that_is_rewritten_in_place_is_lost_and_the_attempt_can_be_repeat
     assert re.search(r"fault +client -> files +write list.txt +client was killed", done.stdout)
     _, *command = shlex.split(re.search("to repeat this attempt: (.*)", done.stdout)[1])
     assert tool.call(*command).returncode == 1
-    assert not list(tool.store.glob("sweep/*/data"))
 
 
 @pytest.mark.deep
@@ -42,6 +42,18 @@ def test_a_file_that_is_rewritten_in_place_is_lost_and_the_attempt_can_be_repeat
             "grep pears {data}/list.txt",
             0,
             "warning +the action failed when it was run",
+        ),
+        (
+            f"setsid -w sh -c '{IN_PLACE}' sh $1",
+            "grep pears {data}/list.txt",
+            1,
+            "write list.txt",
+        ),
+        (
+            f"timeout 9 flock -n $1.lock sh -c '{RENAMING}' sh $1",
+            "sort -c {data}/list.txt",
+            0,
+            "kills",
         ),
         ("true", "true", 3, "the action changed no file in {data}"),
     ],
@@ -58,6 +70,27 @@ def test_a_shell_reads_the_printed_command_of_an_action_with_several_lines(tool)
     command = re.search("to repeat this attempt: (.*)", done.stdout)[1]
     words = subprocess.check_output(["bash", "-c", f"printf '%s\\0' {command}"], text=True)
     assert words.split("\0")[:4] == ["splitbrain", "sweep", "--act", action]
+
+
+@pytest.mark.parametrize(
+    "script", ['mv list.txt "$1"', "mv list.txt old.txt", "rm -r list.txt"]
+)
+def test_an_action_cannot_remove_a_file_of_the_user(tool, script):
+    done = sweep(tool, script, "--check", "true")
+    assert done.returncode == 4, done
+    assert f"stopped before it removed '{tool.directory}/list.txt'" in done.stderr
+    assert (tool.directory / "list.txt").exists()
+
+
+@pytest.mark.deep
+def test_data_is_outside_the_project_and_is_removed_and_has_no_logs(tool):
+    script = 'dirname "$1" > where; log=${1%txt}log; echo INFO a > $log; echo INFO b > $log'
+    done = sweep(tool, script, "--check", "grep b {data}/list.log", "--verbose")
+    assert done.returncode == 0, done
+    assert "at 4 calls" in done.stdout
+    data = Path((tool.directory / "where").read_text().strip())
+    assert not data.is_relative_to(tool.directory)
+    assert not data.parents[1].exists()
 
 
 @pytest.mark.deep

@@ -84,10 +84,17 @@ def test_every_call_gets_every_fault_or_a_reason_and_writes_come_first():
     assert stops == {
         "before-request(web->db COMMIT)#1": 0,
         "before-request(web->db SELECT)#1": 1,
-        "before-request(web->db POLL)#1": 1,
+        "after-request(web->db POLL => data)#1": 1,
     }
     skipped = [(row.caller, row.shape, row.count) for row in rows if row.skipped]
     assert skipped == [("web", "SELECT", 2), ("bank", "COMMIT", 1), ("web", "ONCE", 1)]
+
+
+def test_the_blocking_read_that_delivers_a_job_gets_a_graceful_stop_at_its_reply():
+    pop = replace(call("BLPOP jobs", may_write=True), before=None)
+    plan = SweepPlan(SweepSettings(faults=(GRACEFUL_STOP,), depth="writes"), (), ())
+    plan.add_recordings([[pop]] * 2)
+    assert plan.pop() == AttemptSchedule.parse([f"graceful-stop at {pop.after}"])
 
 
 def test_the_first_depth_has_a_rejection_and_a_lost_notification_but_no_other_errors():

@@ -40,7 +40,7 @@ FAULT_SIDES: Final = {
 }
 """Whether each fault strikes before the callee receives the request, or after it has replied.
 
-``CRASHES`` can strike on both sides.
+``CRASHES`` and the graceful stop can strike on both sides.
 """
 CRASHES: Final = ("kill", "power")
 DEFAULT_FAULTS: Final = tuple(name for name in FAULT_SIDES if name not in DISK_FAULTS)
@@ -68,7 +68,8 @@ class FaultStep(NamedTuple):
             point = CallPoint.parse(at)
         except RequestError:
             point = None
-        if point is None or not (fault in CRASHES or FAULT_SIDES.get(fault) == point.side):
+        has_both_sides = fault in (*CRASHES, GRACEFUL_STOP)
+        if point is None or not (has_both_sides or FAULT_SIDES.get(fault) == point.side):
             raise RequestError(
                 f"invalid attempt {text!r}: expected a value from the command that a failing sweep "
                 "prints, such as 'kill at after-request(web->db COMMIT[INSERT t] => data)#1' or "

@@ -13,10 +13,12 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from splitbrain.campaigns.sweep.applications.action_data import DATA
+from splitbrain.campaigns.sweep.applications.probing import with_descendants
 from splitbrain.campaigns.sweep.attempts.handle import Sweep
 from splitbrain.campaigns.sweep.attempts.observer import DOUBLE_OUTCOME, OUTCOME, outcomes_text
 from splitbrain.checkers.runs.node_crash import last_relevant_line
 from splitbrain.errors import CannotError, RequestError
+from splitbrain.substrates.sockets.resumption import status_of
 from splitbrain.substrates.tools import procfs
 from splitbrain.substrates.tools.child import describe_exit
 from splitbrain.systems.stack.templates import expand, placeholders, words_of
@@ -125,8 +127,11 @@ class CommandTest:
         control = sweep._attempt.schedule.control
         is_alone = self.has_one_action and not (control and control.kind == "double")
         self._is_killed = False
-        traffic = sweep._attempt.action_traffic
-        with traffic.recording(_expand(sweep, words), reports_files=is_alone) as argv:
+        with sweep._attempt.action_traffic.recording(
+            _expand(sweep, words),
+            reports_files=is_alone,
+            guards_files=DATA in _placeholders_in(words),
+        ) as argv:
             return self._run(words[0], argv, environment)
 
     def _run(self, name: str, argv: Sequence[str], environment: Mapping[str, str]) -> _Exit:
@@ -154,8 +159,14 @@ class CommandTest:
         return _Exit(name, code, lines)
 
     async def kill(self) -> bool:
+        """Kill the first process last, because the action can be run again once that has exited."""
         self._is_killed = True
-        return await self._change_state(signal.SIGKILL, "ZX")
+        process = self._process
+        if process is None or process.returncode is not None:
+            return False
+        _signal(process, signal.SIGSTOP)
+        has_no_others = await _kill_other_processes(process.pid)
+        return await self._change_state(signal.SIGKILL, "ZX") and has_no_others
 
     async def pause(self) -> bool:
         return await self._change_state(signal.SIGSTOP, "Tt")  # t: stopped under a tracer
@@ -177,6 +188,42 @@ class CommandTest:
                 return True
             await asyncio.sleep(0.01)
         return False
+
+
+async def _kill_other_processes(first: int) -> bool:
+    """Kill a command's other processes, even in other groups. Return whether none is left."""
+    others: set[tuple[int, int]] = set()
+    for _ in range(_STOP_POLLS):
+        others |= await asyncio.to_thread(_other_processes, first)
+        others = {identity for identity in others if procfs.is_running(*identity)}
+        if not others:
+            return True
+        for number in (signal.SIGSTOP, signal.SIGKILL):  # none may react to another's death
+            for identity in others:
+                with contextlib.suppress(PermissionError):
+                    procfs.send_signal(*identity, number)
+        await asyncio.sleep(0.01)
+    return False
+
+
+def _other_processes(first: int) -> set[tuple[int, int]]:
+    """Return the PIDs and start times of the descendants. The tracer also shows orphaned ones."""
+    family = with_descendants([first])
+    tracer = _tracer_of(first)
+    has_own_tracer = tracer not in (0, _tracer_of(os.getpid()))
+    return {
+        (process.pid, process.start)
+        for process in procfs.processes()
+        if process.pid != first
+        and (process.pid in family or (has_own_tracer and _tracer_of(process.pid) == tracer))
+    }
+
+
+def _tracer_of(pid: int) -> int:
+    try:
+        return int(status_of(pid)["TracerPid"])
+    except (OSError, KeyError):
+        return 0
 
 
 def _placeholders_in(words: Sequence[str]) -> set[str]:

@@ -89,6 +89,7 @@ class LinkSpec(msgspec.Struct, frozen=True, kw_only=True):
 
     With a ``redirection``, each connection keeps its original port, and ``port`` is ignored.
     With ``files``, the link instead receives a program's changes to files, at that Unix socket.
+    Without ``has_logs``, no file is taken for a log.
     """
 
     name: str
@@ -97,6 +98,7 @@ class LinkSpec(msgspec.Struct, frozen=True, kw_only=True):
     parses: bool = False
     redirection: Redirection | None = None
     files: str = ""
+    has_logs: bool = True
 
 
 class HeldCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

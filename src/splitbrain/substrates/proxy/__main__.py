@@ -54,7 +54,7 @@ class _Server:
             for spec in request.links:
                 if spec.files:
                     self._file_links[spec.name] = FileLink(
-                        spec.name, self._watch, self._file_names
+                        spec.name, self._watch, self._file_names, has_logs=spec.has_logs
                     )
                     await self._file_links[spec.name].listen(spec.files)
                     continue

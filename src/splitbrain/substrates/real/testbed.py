@@ -184,9 +184,9 @@ class RunFiles:
     def __init__(self, run: RunInfo) -> None:
         self._run = run
         self._created: list[tuple[int, str]] = []
-        self.sockets = self._create_private("sockets")
+        self.sockets = self.create_private("sockets")
         self.directory = (
-            os.path.abspath(run.directory) if run.directory else self._create_private("run")
+            os.path.abspath(run.directory) if run.directory else self.create_private("run")
         )
         try:
             for kind in ("logs", "events"):
@@ -249,7 +249,8 @@ class RunFiles:
                 )
             self._run.journal.undone(act)
 
-    def _create_private(self, purpose: str) -> str:
+    def create_private(self, purpose: str) -> str:
+        """Create a temporary directory outside the run directory, which ``remove`` deletes."""
         path = private_path(purpose, self._run.label)
         act = self._run.intend("make-directory", path, undo="remove-directory")
         try:

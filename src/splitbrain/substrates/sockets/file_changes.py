@@ -14,6 +14,7 @@ import itertools
 import json
 import os
 import select
+import signal
 import socket
 import stat
 import struct
@@ -65,6 +66,9 @@ class FileChanges:
         roots: the directories with data, each with the prefix that replaces it in reports.
         ignored: the beginnings of the paths of splitbrain's own files.
         on_gap: called with the reason if a change may have been missed.
+        guarded_before_ns: files outside the roots that last changed before this wall-clock time must
+            not be deleted or moved. A process that tries is killed instead.
+        on_refusal: called with the path of such a file.
     """
 
     calls = (*_ON_DESCRIPTORS, *_ON_PATHS, "io_submit", "sync", "syncfs")
@@ -75,7 +79,11 @@ class FileChanges:
         roots: Mapping[str, str],
         ignored: Sequence[str],
         on_gap: Callable[[str], None],
+        guarded_before_ns: int = 0,
+        on_refusal: Callable[[str], None] = lambda _: None,
     ) -> None:
+        self._guarded_before_ns = guarded_before_ns
+        self._on_refusal = on_refusal
         self._proxy = socket.socket(socket.AF_UNIX)
         self._proxy.connect(address)
         self._roots = roots
@@ -147,6 +155,11 @@ class FileChanges:
         path = change["path"]
         if self._is_ignored(path):
             return None
+        removed = path if change["kind"] == "delete" else change.get("source", "")
+        if removed and self._is_guarded(thread, removed):
+            self._on_refusal(removed)
+            os.kill(thread, signal.SIGKILL)  # the kernel then skips the call
+            return None
         database = _sqlite_database(thread, path)
         if change["kind"] == "unlock":
             if not self._ends_write_lock(thread, database, arguments[2]):
@@ -163,6 +176,11 @@ class FileChanges:
 
     def _is_ignored(self, path: str) -> bool:
         return path.startswith(self._ignored) or "/__pycache__" in path
+
+    def _is_guarded(self, thread: int, path: str) -> bool:
+        if not self._guarded_before_ns or self._within_data(path):
+            return False
+        return os.lstat(_seen_by(thread, path)).st_ctime_ns < self._guarded_before_ns
 
     def _ends_write_lock(self, thread: int, database: str, pointer: int) -> bool:
         kind, _, start = _LOCK.unpack(_read(thread, pointer, _LOCK.size))

@@ -14,6 +14,7 @@ appends JSON objects to a file, each before the call executes::
     {"kind": "off", "reason": TEXT}                         nothing is recorded
     {"kind": "gap", "reason": TEXT}                         something may be missing
     {"kind": "late", "reason": CALL}                        the tracer has extended a timeout
+    {"kind": "refusal", "reason": PATH}                     it has kept a file from being removed
 
 A program's ``connect`` on an unbound UDP socket sends nothing, so it is recorded as ``bind``.
 Calls to the proxy, and to local addresses at which nothing listens, are left out. Keepers import
@@ -128,6 +129,9 @@ class _Recorder:
 
     def write_gap(self, reason: str) -> None:
         self.write({"kind": "gap", "reason": reason})
+
+    def write_refusal(self, path: str) -> None:
+        self.write({"kind": "refusal", "reason": os.fsencode(path).decode(errors="replace")})
 
     def write_late(self, call: str) -> None:
         self.write({"kind": "late", "reason": call})
@@ -316,7 +320,11 @@ def main() -> None:
 def _interceptor(
     role: str, recorder: _Recorder, files: Mapping[str, Any] | None
 ) -> interception.Interceptor:
-    holder = file_changes.FileChanges(**files, on_gap=recorder.write_gap) if files else None
+    holder = None
+    if files:
+        holder = file_changes.FileChanges(
+            **files, on_gap=recorder.write_gap, on_refusal=recorder.write_refusal
+        )
     return interception.Interceptor(
         _CALLS[role], recorder.record_call, recorder.write_off, recorder.write_late, holder
     )

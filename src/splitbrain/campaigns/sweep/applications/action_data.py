@@ -21,18 +21,24 @@ _LINK: Final = f"{CLIENT}->{FILES}"
 
 
 class ActionData:
-    """Belongs to one copy of the application, whose ``files`` remove it at the end."""
+    """Belongs to one copy of the application, whose ``files`` remove it at the end.
+
+    The results directory is usually inside the user's project, so this one is elsewhere. Otherwise, a
+    tool such as git would find the project's repository if a kill had left its own incomplete.
+    """
 
     links: Final = {_LINK: (CLIENT, FILES)}
 
     def __init__(self, files: RunFiles) -> None:
-        self.directory = files.data(CLIENT)
+        self.directory = f"{files.create_private('action')}/data/{CLIENT}"
         self._socket = f"{files.control(CLIENT)}.f"
 
     async def open(self, proxies: Proxies, shared: Iterable[str]) -> Mapping[str, object]:
         """Return the arguments for a tracer that also reports changes in the ``shared`` directories."""
         await asyncio.to_thread(os.makedirs, self.directory)
-        await proxies.open([LinkSpec(name=_LINK, port=0, files=self._socket)], 0)
+        await proxies.open(
+            [LinkSpec(name=_LINK, port=0, files=self._socket, has_logs=False)], 0
+        )
         roots = dict.fromkeys(map(os.path.realpath, (self.directory, *shared)), "")
         return {"address": self._socket, "roots": roots, "ignored": []}
 

@@ -17,6 +17,7 @@ import socket
 import sys
 import tempfile
 import threading
+import time
 from collections.abc import Iterator, Sequence
 from contextvars import ContextVar
 from pathlib import Path
@@ -31,6 +32,7 @@ from splitbrain.campaigns.sweep.applications.destinations import RecordFile, Soc
 from splitbrain.campaigns.sweep.applications.probing import with_descendants
 from splitbrain.campaigns.sweep.calls import CLIENT
 from splitbrain.campaigns.sweep.remarks import COUNTED, Remark
+from splitbrain.errors import CannotError
 from splitbrain.results.verdict_layout import Label
 from splitbrain.substrates.real.testbed import HOST
 from splitbrain.substrates.sockets import listeners, recorder
@@ -96,6 +98,7 @@ class ActionTraffic:
 
     def __init__(self, application: SweptApplication) -> None:
         self._application = application
+        self._began_ns = time.time_ns()
         self._records: set[SocketRecord] = set()
         """Those of commands."""
         self._escapes: set[Bypass] = set()
@@ -217,18 +220,27 @@ class ActionTraffic:
             self._escapes.add(record.to_outside(CLIENT))
 
     @contextlib.contextmanager
-    def recording(self, argv: Sequence[str], *, reports_files: bool) -> Iterator[Sequence[str]]:
-        """Yield the arguments with which to run the command of an action."""
+    def recording(
+        self, argv: Sequence[str], *, reports_files: bool, guards_files: bool
+    ) -> Iterator[Sequence[str]]:
+        """Yield the arguments with which to run the command of an action.
+
+        Raises:
+            CannotError: with ``guards_files``, it has tried to remove one of the user's files.
+        """
         self._is_command = True
         if not (self.is_tracing and shutil.which(argv[0])):
             yield argv
             return
+        files = self._application.action_files if reports_files else None
+        if files and guards_files:
+            files = {**files, "guarded_before_ns": self._began_ns}
         with tempfile.NamedTemporaryFile() as file:
             try:
                 prefix = recorder.exec_prefix(
                     file.name,
                     self._application.ports,
-                    files=self._application.action_files if reports_files else None,
+                    files=files,
                     uses_ptrace=self.uses_ptrace,
                 )
                 yield [*prefix, *argv]
@@ -241,6 +253,12 @@ class ActionTraffic:
                         self._late_call = record.reason
                     else:
                         self._gap = self._gap or record.reason
+        if paths := [record.reason for record in records if record.kind == "refusal"]:
+            raise CannotError(
+                f"the action was stopped before it removed {paths[0]!r}, which is outside {{data}} "
+                "and could not be restored. Copy the action's input into {data} with --prepare, and "
+                "point its other files there, for example with 'env HOME={data}'"
+            )
 
     def remarks(self) -> list[Remark]:
         remarks = []

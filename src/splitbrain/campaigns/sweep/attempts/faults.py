@@ -180,7 +180,7 @@ class AttemptFaults:
         await self._programs.restart(name)
 
     async def _stop_gracefully(self, held: HeldCall, call: Observed, prove: Prove) -> None:
-        """A caller that exits at once has not sent its request. Any other may finish the call."""
+        """If the caller exits at once, the held request or reply is lost. Otherwise, it arrives."""
         name, proxies = call.node, self._application.proxies
         node = self._application.node(name)
         await self._programs.expect_exit(name)
@@ -190,7 +190,7 @@ class AttemptFaults:
         await self._let_continue(name, _HEAD_START_S)
         has_exited = (await node.observe()).process == "absent"
         if has_exited:
-            call.is_withdrawn = True
+            call.is_withdrawn = held.side == "request"
             proxies.drop(held)
         else:
             proxies.release(held)

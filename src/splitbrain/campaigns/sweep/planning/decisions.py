@@ -121,11 +121,20 @@ def kill_sides(call: Observed, *, is_caller_one_way: bool, equals_next_kill: boo
     return [AFTER]
 
 
-def gets_graceful_stop(call: Observed) -> bool:
-    """A program is stopped once at each kind of call. The test's own commands are not deployed."""
-    if call.name.caller == CLIENT or call.before is None or call.protocol == SQLITE_STEP:
-        return False
-    return call.before.occurrence == 1 and not leaves_files_unchanged(call)
+def graceful_stop_sides(call: Observed) -> list[str]:
+    """A program is stopped once at each kind of call. The test's own commands are not deployed.
+
+    Only its reply distinguishes the poll that delivers a job, so a poll is struck at that.
+    """
+    if (
+        call.name.caller == CLIENT
+        or call.protocol == SQLITE_STEP
+        or leaves_files_unchanged(call)
+    ):
+        return []
+    is_poll = call.is_poll or call.before is None
+    point = call.after if is_poll and call.after else call.before
+    return [point.side] if point and point.occurrence == 1 else []
 
 
 def can_fail_with(call: Observed, error: str) -> bool:

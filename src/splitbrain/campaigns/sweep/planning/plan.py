@@ -581,6 +581,8 @@ class SweepPlan:
                 is_near_one_way_write=entry.points.get(BEFORE) in self._early_kills,
                 equals_next_kill=entry.call.after in self._redundant_kills,
             )
+        if fault == GRACEFUL_STOP:
+            return decisions.graceful_stop_sides(entry.call)
         if fault != "kill":
             return [FAULT_SIDES[fault]]
         call = entry.call
@@ -594,8 +596,6 @@ class SweepPlan:
         writes_in_startup = (call.writes or call.may_write) and not call.is_idle
         for fault in self._settings.faults:
             if call.is_file and fault not in ("kill", GRACEFUL_STOP, *DISK_FAULTS):
-                continue
-            if fault == GRACEFUL_STOP and not decisions.gets_graceful_stop(call):
                 continue
             if fault in ERROR_FAULTS and not decisions.can_fail_with(
                 call, ERROR_FAULTS[fault].name

@@ -51,8 +51,9 @@ class FileCall(NamedTuple):
 class FileCalls:
     """The files of one program."""
 
-    def __init__(self, names: FileNames) -> None:
+    def __init__(self, names: FileNames, *, has_logs: bool = True) -> None:
         self._names = names
+        self._has_logs = has_logs
         self._transactions = defaultdict[str, SqliteTransaction](SqliteTransaction)
         self._is_log: dict[str, bool] = {}
 
@@ -64,10 +65,11 @@ class FileCalls:
         if change.is_exclusive:
             self._names.add_exclusive(change.path)
         name = self._names.mask(change.database or change.path)
-        if change.kind == "create" and _LOG_NAME.search(change.path.rpartition("/")[2]):
-            return None
-        if change.kind != "create" and self._concerns_log(change):
-            return FileCall(LOG_FILE, shorten(name))
+        if self._has_logs:
+            if change.kind == "create" and _LOG_NAME.search(change.path.rpartition("/")[2]):
+                return None
+            if change.kind != "create" and self._concerns_log(change):
+                return FileCall(LOG_FILE, shorten(name))
         if change.is_outside:
             return FileCall(OUTSIDE_FILE, shorten(name))
         if change.kind == "map":

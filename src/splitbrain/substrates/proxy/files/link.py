@@ -45,11 +45,13 @@ class _WaitingThread:
 class FileLink:
     """Programs can share files, so all links of a proxy have the same ``names``."""
 
-    def __init__(self, name: str, watch: CallWatch, names: FileNames) -> None:
+    def __init__(
+        self, name: str, watch: CallWatch, names: FileNames, *, has_logs: bool = True
+    ) -> None:
         self._name = name
         self._watch = watch
         self._names = names
-        self._calls = FileCalls(names)
+        self._calls = FileCalls(names, has_logs=has_logs)
         self._pending: dict[int | str, HeldCall] = {}
         """The unfinished calls by thread, and the commits that await an unlock by database."""
         self._committing: dict[int, str] = {}
