@@ -58,6 +58,11 @@ class StoredCall(msgspec.Struct, frozen=True, kw_only=True, eq=False):
         return self.protocol in FILE_PROTOCOLS
 
     @property
+    def is_own_request(self) -> bool:
+        """Whether the test itself has sent it to a service."""
+        return self.caller == CLIENT and not self.is_file
+
+    @property
     def is_sqlite_step(self) -> bool:
         return self.protocol == "sqlite"
 

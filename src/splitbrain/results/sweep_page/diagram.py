@@ -180,7 +180,7 @@ def _open_calls(rows: Sequence[DiagramRow]) -> set[StoredCall]:
         elif is_short or marks[call] not in ("", MISSING):
             ranked.append((3, distance, n))
     chosen = {calls[n] for _, _, n in sorted(ranked)[:_OPEN_CALLS_MAX]}
-    return chosen | {call for call in calls if call.fault or call.caller == CLIENT}
+    return chosen | {call for call in calls if call.fault or call.is_own_request}
 
 
 def _fold(rows: Sequence[DiagramRow], open_calls: set[StoredCall]) -> Iterator[RowStretch]:

@@ -10,7 +10,6 @@ from typing import Final
 import msgspec
 
 from splitbrain.results.attempt_calls import (
-    CLIENT,
     MISSING,
     NEW,
     OTHER_REPLY,
@@ -66,7 +65,7 @@ def overview_of(calls: Sequence[StoredCall], comparison: AttemptComparison) -> l
     made = [call for call in calls if not call.is_background]
     struck = [call for call in made if call.fault]
     lines = _lines(made, comparison.usual)
-    requests = [line for line in lines.values() if line.call.caller == CLIENT]
+    requests = [line for line in lines.values() if line.call.is_own_request]
     faults = [
         msgspec.structs.replace(
             lines[call.key],
