@@ -55,6 +55,7 @@ def test_a_file_that_is_rewritten_in_place_is_lost_and_the_attempt_can_be_repeat
             0,
             "kills",
         ),
+        (f"{RENAMING}; sleep 9 &", "sort -c {data}/list.txt", 0, "left background processes"),
         ("true", "true", 3, "the action changed no file in {data}"),
     ],
 )
@@ -73,13 +74,19 @@ def test_a_shell_reads_the_printed_command_of_an_action_with_several_lines(tool)
 
 
 @pytest.mark.parametrize(
-    "script", ['mv list.txt "$1"', "mv list.txt old.txt", "rm -r list.txt"]
+    "script", ['mv list.txt "$1"', "mv list.txt old.txt", "chmod u+w list.txt; rm list.txt"]
 )
 def test_an_action_cannot_remove_a_file_of_the_user(tool, script):
     done = sweep(tool, script, "--check", "true")
     assert done.returncode == 4, done
     assert f"stopped before it removed '{tool.directory}/list.txt'" in done.stderr
     assert (tool.directory / "list.txt").exists()
+
+
+@pytest.mark.deep
+def test_an_action_can_remove_its_own_temporary_file_with_an_old_date(tool):
+    script = f"cp -p list.txt own.$$; rm own.$$; {RENAMING}"
+    assert sweep(tool, script, "--check", "sort -c {data}/list.txt").returncode == 0
 
 
 @pytest.mark.deep

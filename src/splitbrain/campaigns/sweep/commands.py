@@ -36,11 +36,12 @@ class CommandFailed(Exception):
 
 
 class _Exit(NamedTuple):
-    """How a command has ended, with the last lines of its output."""
+    """How a command has ended, and whether it left processes in its group, which were killed."""
 
     name: str
     code: int
     output: Sequence[str]
+    had_leftovers: bool
 
     @property
     def status(self) -> str:
@@ -109,6 +110,8 @@ class CommandTest:
     def _act(self, sweep: Sweep, words: Sequence[str], environment: Mapping[str, str]) -> None:
         control, traffic = sweep._attempt.schedule.control, sweep._attempt.action_traffic
         ending = self._run_action(sweep, words, environment)
+        if ending.had_leftovers and not sweep._attempt.faults.struck:
+            traffic.has_leftovers = True
         # A control that kills the command must keep its damage.
         while self._is_killed and DATA in _placeholders_in(words) and not control:
             traffic.has_rerun = True
@@ -149,6 +152,7 @@ class CommandTest:
                 raise CannotError(f"cannot run {name!r}: {error.strerror}") from error
             try:
                 code = process.wait(_TIMEOUT_S)
+                had_leftovers = code == 0 and _has_members(process.pid)
             except subprocess.TimeoutExpired:
                 raise CommandFailed(f"{name} ran for more than {_TIMEOUT_S:g} s") from None
             finally:
@@ -156,7 +160,7 @@ class CommandTest:
                 process.wait()
             output.seek(max(0, output.tell() - _OUTPUT_BYTES))
             lines = output.read().decode(errors="replace").strip().splitlines()
-        return _Exit(name, code, lines)
+        return _Exit(name, code, lines, had_leftovers)
 
     async def kill(self) -> bool:
         """Kill the first process last, because the action can be run again once that has exited."""
@@ -217,6 +221,14 @@ def _other_processes(first: int) -> set[tuple[int, int]]:
         if process.pid != first
         and (process.pid in family or (has_own_tracer and _tracer_of(process.pid) == tracer))
     }
+
+
+def _has_members(group: int) -> bool:
+    try:
+        os.killpg(group, 0)
+    except OSError:
+        return False
+    return any(process.group == group and process.alive for process in procfs.processes())
 
 
 def _tracer_of(pid: int) -> int:

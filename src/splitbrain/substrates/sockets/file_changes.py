@@ -10,6 +10,7 @@ Keepers import this file as a top-level module, so it uses only the standard lib
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import itertools
 import json
 import os
@@ -54,6 +55,11 @@ _WAL_WRITER_BYTE = 120
 _LOCK = struct.Struct("hhq")
 """The type, origin and start in ``struct flock``."""
 _VECTOR = struct.Struct("PN")
+_SYMLINK_NOFOLLOW = 0x100
+_STATX_BTIME = 0x800
+_STATX_BYTES = 256
+_BIRTH = struct.Struct("=I76xqI")
+"""The mask and the birth time in ``struct statx``."""
 
 Report = dict[str, Any]
 
@@ -66,8 +72,8 @@ class FileChanges:
         roots: the directories with data, each with the prefix that replaces it in reports.
         ignored: the beginnings of the paths of splitbrain's own files.
         on_gap: called with the reason if a change may have been missed.
-        guarded_before_ns: files outside the roots that last changed before this wall-clock time must
-            not be deleted or moved. A process that tries is killed instead.
+        guarded_before_ns: files outside the roots that were created before this wall-clock time must
+            not be removed. A process that tries is killed instead.
         on_refusal: called with the path of such a file.
     """
 
@@ -155,8 +161,7 @@ class FileChanges:
         path = change["path"]
         if self._is_ignored(path):
             return None
-        removed = path if change["kind"] == "delete" else change.get("source", "")
-        if removed and self._is_guarded(thread, removed):
+        if removed := self._guarded_removal(thread, change):
             self._on_refusal(removed)
             os.kill(thread, signal.SIGKILL)  # the kernel then skips the call
             return None
@@ -177,10 +182,16 @@ class FileChanges:
     def _is_ignored(self, path: str) -> bool:
         return path.startswith(self._ignored) or "/__pycache__" in path
 
-    def _is_guarded(self, thread: int, path: str) -> bool:
-        if not self._guarded_before_ns or self._within_data(path):
-            return False
-        return os.lstat(_seen_by(thread, path)).st_ctime_ns < self._guarded_before_ns
+    def _guarded_removal(self, thread: int, change: Report) -> str:
+        """Return the guarded file that a change would delete, move, or replace with data, or ""."""
+        if not self._guarded_before_ns or change["kind"] not in ("delete", "rename"):
+            return ""
+        source = change.get("source", "")
+        path: str = source if source and not self._within_data(source) else change["path"]
+        seen = _seen_by(thread, path)
+        if self._within_data(path) or not os.path.lexists(seen):
+            return ""
+        return path if _created_ns(seen) < self._guarded_before_ns else ""
 
     def _ends_write_lock(self, thread: int, database: str, pointer: int) -> bool:
         kind, _, start = _LOCK.unpack(_read(thread, pointer, _LOCK.size))
@@ -315,6 +326,17 @@ def _sync_lossy_disk(root: str) -> None:
                     os.fsync(file)
                 finally:
                     os.close(file)
+
+
+def _created_ns(path: str) -> int:
+    """Return a file's birth time, or the time of its last change if the system does not have that."""
+    statx = getattr(ctypes.CDLL(None), "statx", None)
+    status = ctypes.create_string_buffer(_STATX_BYTES)
+    if statx and not statx(0, os.fsencode(path), _SYMLINK_NOFOLLOW, _STATX_BTIME, status):
+        mask, seconds, nanoseconds = _BIRTH.unpack_from(status)
+        if mask & _STATX_BTIME:
+            return int(seconds * 10**9 + nanoseconds)
+    return os.lstat(path).st_ctime_ns
 
 
 def _seen_by(thread: int, path: str) -> str:

@@ -92,6 +92,7 @@ class ActionTraffic:
         is_tracing: whether commands start under a recorder.
         uses_ptrace: whether that recorder uses ptrace, or only seccomp.
         has_tracer: whether a command has started under one.
+        has_leftovers: whether a command has left background processes, which were killed.
         has_rerun: whether a command has been run again after a kill.
         failed_rerun: the error of the first one that then failed.
     """
@@ -116,6 +117,7 @@ class ActionTraffic:
         self.is_tracing = True
         self.uses_ptrace = True
         self.has_tracer = False
+        self.has_leftovers = False
         self.has_rerun = False
         self.failed_rerun = ""
         self._is_acting = False
@@ -267,6 +269,12 @@ class ActionTraffic:
             if self._application.action_files is not None:
                 summary += ", and made no unrecorded change to files"
             remarks.append(Remark(Label.ASSUMED, f"{summary} ({self._gap})", summary))
+        if self.has_leftovers:
+            text = (
+                "the action left background processes, which were killed when it exited; "
+                "to test their work, make it wait for them"
+            )
+            remarks.append(Remark(Label.WARNING, text))
         if self.has_rerun:
             text = "the files between a kill and the next run of the action"
             remarks.append(Remark(Label.UNCHECKED, text))
