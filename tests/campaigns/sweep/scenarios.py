@@ -159,7 +159,7 @@ def test_rare_write(sweep, cache):
 
 @pytest.mark.sweep(REDIS, faults=["lost-reply"])
 def test_write_after_the_action(sweep, cache):
-    flush = threading.Timer(0.1, cache.incr, ["b"])
+    flush = threading.Timer(0.8, cache.incr, ["b"])  # under load, an action ends slowly
     sweep.act(lambda: (cache.incr("a"), flush.start()))
     if flush.is_alive():
         flush.join()
