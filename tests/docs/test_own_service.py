@@ -28,7 +28,7 @@ PAGE = (ROOT / "docs" / "getting-started" / "own-service.md").read_text()
 GUIDE = (ROOT / "docs" / "guides" / "where-nodes-run.md").read_text()
 (COMPOSE_COMMAND,) = re.findall(r"^splitbrain (.*--compose.*)$", GUIDE, flags=re.MULTILINE)
 VALID, INVALID = re.findall(r"```console\n\$ splitbrain (.*?)\n(.*?)```", PAGE, flags=re.DOTALL)
-STALE_READ = r"INVALID: (stale read|lost write) on key \d+\n(.*\n)*.* s  process \d+ .*read"
+STALE_READ = r"INVALID: (stale read|lost write) on key \d+\n(.*\n)*.* s +process \d+ .*read"
 FIGURES = re.compile(r"\d[\dT,.]*")
 SATURATION_NOTE = re.compile(r"  warning +splitbrain's own process lagged.*\n")
 FAULT_LINES = re.compile(r"^ *\d+ indeterminate .*\n|, with \d[^(]*", re.MULTILINE)
