@@ -101,7 +101,7 @@ def test_demo_runs_in_containers(tmp_path: Path) -> None:
     assert "\nVALID: " in completed.stdout
     assert "\nINVALID: " in completed.stdout
     reports = [
-        line.split()[1] for line in completed.stdout.splitlines() if line[:6] == "report"
+        line.split()[1] for line in completed.stdout.splitlines() if line[:8] == "  report"
     ]
     assert len(reports) == 2
     assert all((tmp_path / report).stat().st_size > 10_000 for report in reports)

@@ -152,7 +152,7 @@ def test_no_packet_reaches_this_machine(client, tmp_path):
         assert copy.evaluate("shop", "call(('bank.invalid', 80))") == "gaierror"
         assert copy.bypasses() == set()
         lookups = "lookups of names outside the project: bank.invalid by shop"
-        assert ("blocked", lookups) in copy.application.remarks()
+        assert any(lookups in remark.text for remark in copy.application.remarks())
 
 
 @pytest.mark.deep
@@ -189,7 +189,7 @@ def test_mounts_are_copies_in_which_a_directory_stays_one(client, tmp_path):
         opened = copy.evaluate("reader", "os.open('/outer/fifo', os.O_WRONLY | os.O_NONBLOCK)")
         os.close(pipe)
         assert opened == "OSError"
-        assert "run/deep/early" in dict(copy.application.remarks())["blocked"]
+        assert any("run/deep/early" in remark.text for remark in copy.application.remarks())
 
         listing = "[os.listdir(d) for d in ('/a/media/thumbs', '/b/thumbs', '/c', '/d/thumbs')]"
         copy.evaluate("writer", "os.mkdir('/media/thumbs/new')")
@@ -229,7 +229,7 @@ def test_brief_traffic_that_avoids_the_proxy_is_reported_once(client, tmp_path):
             assert not copy.evaluate("shop", expression).endswith("Error")
             assert copy.bypasses() == {Bypass("shop", "bank", route)}
             assert copy.bypasses() == set()
-        assert [label for label, _ in copy.application.remarks()] == ["roles"]
+        assert [remark.label for remark in copy.application.remarks()] == ["tested"]
 
 
 @pytest.mark.deep
@@ -263,12 +263,13 @@ def test_roles_follow_from_what_runs(client, tmp_path, monkeypatch):
     }
     with started(tmp_path, services, {"mock": "server", "seed": "setup"}) as copy:
         opened = copy.application
-        remarks = dict(opened.remarks())
-        assert remarks == {
-            "roles": "programs: laravel.test, pooler, worker; servers: cache (Redis, listens at "
-            "7000), mock (declared, listens at 80); setup: seed",
-            "skipped": "all calls of seed (setup), mock (declared a server)",
-        }
+        assert [remark.text for remark in opened.remarks()] == [
+            (
+                "with these roles: programs: laravel.test, pooler, worker; servers: cache (Redis, "
+                "listens at 7000), mock (declared, listens at 80); setup: seed"
+            ),
+            "all calls of seed (setup), mock (declared a server)",
+        ]
         assert set(opened.programs) == {"laravel.test-1", "pooler-1", "worker-1"}
         callers = {caller for caller, _ in opened.links.values()}
         assert callers == {"client", "cache-1", *opened.programs}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
@@ -82,13 +83,16 @@ def found_lines(result: Result, kinds: Sequence[AnomalyKind]) -> list[Entry]:
     total = plural(found, "anomaly", "anomalies") + keys
     texts = [total, *_kind_texts(kinds, unclassified)]
     full = only_in(Form.FULL, labeled(Label.FOUND, texts, len(texts)))
-    if len(kinds) == 1 and not unclassified:
-        return [Entry(Label.FOUND, _counted_title(kinds[0]) + keys, Form.BRIEF), *full]
-    names = [_counted_title(kind) for kind in kinds]
+    by_title = Counter[str]()
+    for kind in kinds:  # two kinds can have the same title
+        by_title[kind.title] += kind.count
+    names = [_counted_title(title, number) for title, number in by_title.items()]
+    if len(names) == 1 and not unclassified:
+        return [Entry(Label.FOUND, names[0] + keys, Form.BRIEF), *full]
     while len(names) > 1 and len(", ".join(names)) > _BRIEF_KINDS_WIDTH:
         names.pop()
-    if rest := kinds[len(names) :]:
-        names.append(plural(sum(kind.count for kind in rest), "other"))
+    if rest := list(by_title.values())[len(names) :]:
+        names.append(plural(sum(rest), "other"))
         full.append(MORE)
     if unclassified:
         names.append(f"{count(unclassified)} unclassified")
@@ -105,12 +109,12 @@ def _keys_text(result: Result, kinds: Sequence[AnomalyKind], found: int) -> str:
     return f" on {'' if is_complete else 'at least '}{plural(len(keys), 'key')}"
 
 
-def _counted_title(kind: AnomalyKind) -> str:
+def _counted_title(title: str, number: int) -> str:
     """Return a text such as ``2 stale reads``, or ``2 cases of "nodes did not converge"``."""
-    title = shorten(kind.title, HEADLINE_MAX)
+    title = shorten(title, HEADLINE_MAX)
     if match := _COUNTABLE.match(title):
-        return plural(kind.count, match[0]) + title[match.end() :]
-    return f'{plural(kind.count, "case")} of "{title}"'
+        return plural(number, match[0]) + title[match.end() :]
+    return f'{plural(number, "case")} of "{title}"'
 
 
 def _kind_texts(kinds: Sequence[AnomalyKind], unclassified: int) -> list[str]:
