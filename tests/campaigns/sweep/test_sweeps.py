@@ -215,7 +215,8 @@ def test_the_command_sweeps_programs_in_any_language(project, action, verdict, c
     assert (json.loads(done.stdout)["verdict"], done.returncode) == (verdict, code)
     record = json.loads((project / "store/latest/sweep.json").read_text())
     struck = {fault["fault"] for each in record["attempts"] for fault in each.get("faults", ())}
-    applicable = set(record["faults"]) - {"callee-kill", *ERROR_FAULTS} | {"read-only"}
+    for_programs = {"callee-kill", "graceful-stop"}
+    applicable = set(record["faults"]) - {*for_programs, *ERROR_FAULTS} | {"read-only"}
     assert struck == ({"lost-reply"} if code else applicable)
 
 
