@@ -205,7 +205,7 @@ def _only_command(
     examples=(
         "splitbrain sweep --load shop.py --act 'curl -fsX PUT {web}/orders/1'",
         "splitbrain sweep --load shop.py --act './buy {web}' --check './audit {db}'",
-        "splitbrain sweep --act './backup src {data}' --check 'diff -r src {data}/latest'",
+        "splitbrain sweep --act './sync src {data}' --check 'diff -r src {data}'",
     ),
 )
 @click.option(
