@@ -69,8 +69,9 @@ _SETTINGS = (
             "Comma-separated faults to inject, all or none. Default: lost-reply, kill, callee-kill, "
             "graceful-stop, error-reply, dropped-request, rejected-request, late-request, pause, "
             "partition, silent-partition, rate-limit, error-500, rejected-500, error-504, "
-            "rejected-504, deadlock, serialization-failure and read-only. Add power, disk-full or "
-            "disk-error by name, as in all,power."
+            "rejected-504, deadlock, serialization-failure, read-only, server-restart, replica-lag, "
+            "sqlite-busy and redelivery, and without --check also webhook-redelivery. Add that, "
+            "data-loss, power, disk-full or disk-error by name, as in all,power."
         ),
     ),
     (
@@ -454,7 +455,10 @@ def _without_check(given: dict[str, Any]) -> dict[str, Any]:
     for doubt in ("blind-check", "double"):
         if any(doubt in names for names in given["fail_on"]):
             raise RequestError(f"--fail-on {doubt} requires --check")
-    return {"depth": "writes", "double": True, **given}
+    defaults = {"depth": "writes", "double": True}
+    if not (given.keys() & {"nemesis", "faults"}):
+        defaults["nemesis"] = "all,webhook-redelivery"
+    return defaults | given
 
 
 def _is_standalone(

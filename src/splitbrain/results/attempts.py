@@ -8,10 +8,16 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from splitbrain.checkers.restating import statement_of
-from splitbrain.checkers.runs.attempts import ACT, DURING_STARTUP, FAILED_CHECK, UNHEALTHY
+from splitbrain.checkers.runs.attempts import (
+    ACT,
+    BEFORE_ACTION,
+    DURING_STARTUP,
+    FAILED_CHECK,
+    UNHEALTHY,
+)
 from splitbrain.checkers.verdict import INVALID, VALID, Result
 from splitbrain.history.history import History
 from splitbrain.results.call_effects import CallEffect
@@ -46,6 +52,12 @@ FAULT_NOUNS: Final[Mapping[str, tuple[str, str]]] = {
     "deadlock": ("deadlock", "deadlocks"),
     "serialization-failure": ("serialization failure", "serialization failures"),
     "read-only": ("read-only error", "read-only errors"),
+    "server-restart": ("server restart", "server restarts"),
+    "replica-lag": ("lagging replica", "lagging replicas"),
+    "sqlite-busy": ("busy SQLite database", "busy SQLite databases"),
+    "redelivery": ("redelivery", "redeliveries"),
+    "webhook-redelivery": ("repeated webhook", "repeated webhooks"),
+    "data-loss": ("data loss", "data losses"),
     "power": ("power loss", "power losses"),
     "disk-full": ("full disk", "full disks"),
     "disk-error": ("disk error", "disk errors"),
@@ -70,9 +82,19 @@ _FAULT_TEXTS: Final = {
     "deadlock": "it failed with a deadlock",
     "serialization-failure": "it failed with a serialization failure",
     "read-only": "{callee} was read-only",
+    "server-restart": "{callee} was restarted during this call",
+    "replica-lag": "the replicas of {callee} lagged behind this write",
+    "sqlite-busy": "another connection held the lock that its transaction needs",
+    "redelivery": "it was lost, although the later ones arrived",
+    "webhook-redelivery": "it was delivered, and later repeated",
     "disk-full": "it failed with ENOSPC",
     "disk-error": "it failed with EIO",
 }
+_WITH_EVIDENCE: Final = (
+    *("power", "disk-error", "graceful-stop"),
+    *("replica-lag", "sqlite-busy", "redelivery", "webhook-redelivery"),
+)
+"""The faults whose proof of effect explains what has happened."""
 _CALLS_MAX: Final = 12
 _LINES_MAX: Final = 6
 _WIDTH: Final = 200
@@ -108,16 +130,27 @@ def attempt_text(
     calls = [event for event in events if event.get("kind") == CALL]
     headline = with_verdict(statement_of(result).headline, result.verdict)
     headline = visible(shorten(headline, _WIDTH))
+    between = _faults_between_actions(history)
     if result.verdict in (VALID, INVALID):
-        headline += f" {_circumstances(calls, is_invalid=result.verdict == INVALID)}"
+        headline += f" {_circumstances(calls, between, is_invalid=result.verdict == INVALID)}"
     if result.verdict == VALID:
         return headline, ()
+    details = [
+        Entry("" if number else Label.DETAIL, shorten(line, _WIDTH))
+        for number, line in enumerate(_detail_lines(result, history))
+    ]
+    faults = [Entry(Label.FAULT, restart.text) for restart in between]
+    shown = _errors_after(calls, between[0]) if between else _notable(calls)
+    return headline, (*faults, *_call_entries(shown), *details)
+
+
+def _detail_lines(result: Result, history: History) -> list[str]:
     lines = []
     for op in history:
         if op.f == ACT and op.type == "info":
             name = op.value.get("actor") or op.value["name"]
             lines.append(f"{name} raised {(op.error or '').splitlines()[0]}")
-        elif op.f in ("start-power", "start-disk-error", "start-graceful-stop"):
+        elif op.f.removeprefix("start-") in _WITH_EVIDENCE:
             lines += [proof["observed"] for proof in op.value.get("proof", ())]
         elif op.f == UNHEALTHY:
             node = op.value["node"]
@@ -133,17 +166,54 @@ def attempt_text(
         if anomaly.kind == FAILED_CHECK:
             failure = history[anomaly.ops[0]]
             lines += (failure.error or "").splitlines()[:_LINES_MAX]
-    details = [
-        Entry("" if number else Label.DETAIL, shorten(line, _WIDTH))
-        for number, line in enumerate(lines)
-    ]
-    return headline, (*_call_entries(_notable(calls)), *details)
+    return lines
 
 
-def attempt_details(evidence: Sequence[Entry], events: Sequence[Event]) -> tuple[str, ...]:
+class _Restart(NamedTuple):
+    """A fault that has struck a server, and no call."""
+
+    fault: str
+    text: str
+    ended_ns: int
+
+
+def _faults_between_actions(history: History) -> list[_Restart]:
+    restarts = []
+    for op in history:
+        if not op.f.startswith("start-") or "proof" not in op.value:
+            continue
+        at = op.value.get("parameters", {}).get("at", "")
+        if at.startswith(BEFORE_ACTION):
+            when = when_text(int(at.rpartition("#")[2]))
+            text = f"{when}, {op.value['proof'][0]['observed']}"
+            restarts.append(_Restart(op.value["fault"], text, op.time_ns))
+    return restarts
+
+
+def when_text(action: int) -> str:
+    """Describe the time before an action. The number 0 also precedes the test's preparations."""
+    return f"before action {action}" if action else "before the test"
+
+
+def _errors_after(calls: Sequence[Event], restart: _Restart) -> list[Event]:
+    """Return the first call of each kind that has failed or written since a restart."""
+    firsts: dict[tuple[str, ...], Event] = {}
+    for call in sorted(calls, key=lambda call: call["time_ns"]):
+        if call["time_ns"] > restart.ended_ns and (
+            call["outcome"] == "error" or call["writes"]
+        ):
+            firsts.setdefault((call["caller"], call["shape"], call["outcome"]), call)
+    return list(firsts.values())[:_LINES_MAX]
+
+
+def attempt_details(
+    evidence: Sequence[Entry], history: History, events: Sequence[Event]
+) -> tuple[str, ...]:
     """Return the lines below the headline, for an attempt that is shown without its sweep."""
     calls = [event for event in events if event.get("kind") == CALL]
-    faults = faults_text([call["fault"] for call in calls if call["fault"]]) or "no fault"
+    names = [restart.fault for restart in _faults_between_actions(history)]
+    names += [call["fault"] for call in calls if call["fault"]]
+    faults = faults_text(names) or "no fault"
     tested = f"one attempt of a sweep, with {plural(len(calls), 'call')} and {faults}"
     return tuple(lay_out([*evidence, Entry(Label.TESTED, tested)], Form.FULL))
 
@@ -183,7 +253,11 @@ def with_article(noun: str) -> str:
     return f"an {noun}" if is_vowel else f"a {noun}"
 
 
-def _circumstances(calls: Sequence[Event], *, is_invalid: bool) -> str:
+def _circumstances(
+    calls: Sequence[Event], between: Sequence[_Restart], *, is_invalid: bool
+) -> str:
+    if between:
+        return f"after {faults_text([restart.fault for restart in between])}"
     if faults := [call["fault"] for call in calls if call["fault"]]:
         is_startup = all(call.get("startup") for call in calls if call["fault"])
         return f"after {faults_text(faults)}{DURING_STARTUP if is_startup else ''}"
@@ -230,7 +304,7 @@ def _previous_change(earlier: Sequence[Event], struck: Event) -> list[Event]:
 
 def _effective_ns(call: Event) -> int:
     """A blocking pop belongs at its reply, and a delayed request before its retries."""
-    is_delayed = call["fault"] in ("late-request", "pause", "silent-partition")
+    is_delayed = call["fault"] in ("late-request", "pause", "silent-partition", "sqlite-busy")
     if is_delayed or not call["replied_ns"]:
         return int(call["time_ns"])
     return int(call["replied_ns"])

@@ -192,7 +192,7 @@ def attempt_result(run: StoredRun) -> StoredResult:
     try:
         result = AttemptChecker().check(history, {}, Budget())
         sentence, evidence = attempt_text(result, history, run.events)
-        details = attempt_details(evidence, run.events)
+        details = attempt_details(evidence, run.history, run.events)
     except (LookupError, TypeError, AttributeError) as error:
         problem = f"history.jsonl or events.jsonl has a malformed event ({error!r})"
         raise MalformedFile(run.path, None, problem) from error

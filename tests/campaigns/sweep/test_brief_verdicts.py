@@ -50,9 +50,10 @@ def test_a_pass_counts_what_it_has_not_tested():
         "  tested     1 lost reply at 1 call (4 attempts, 9 s)",
         "  checked    your check noticed 1 kind of deliberate damage",
         (
-            "  untested   18 kinds of fault, such as kills and partitions; db was never killed "
-            "(details with -v)"
+            "  untested   stalls (--splitbrain-depth calls); the other defaults (nemesis in the "
+            "marker)"
         ),
+        "             db was never killed (details with -v)",
         "  unchecked  your check missed a repeated action",
         "  assumed    the clock is right; 1 further condition",
         "  next       to try 1 more fault: --splitbrain-depth calls",

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from splitbrain.campaigns.sweep.calls import (
     FAULT_SIDES,
     GRACEFUL_STOP,
-    STORAGE_FAULTS,
+    ActionPoint,
     AttemptSchedule,
     FaultStep,
     Observed,
@@ -34,7 +34,10 @@ from splitbrain.history.op import NEMESIS, Op
 from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
 from splitbrain.nemesis.triggers.call_points import CallPoint, Name
 
-GENERAL_FAULTS = FAULT_SIDES.keys() - ERROR_FAULTS.keys() - STORAGE_FAULTS - {GRACEFUL_STOP}
+GENERAL_FAULTS = {
+    *("lost-reply", "kill", "dropped-request", "late-request"),
+    *("pause", "partition", "silent-partition"),
+}
 
 
 def call(signature, occurrence=1, *, caller="web", callee="db", **fields):
@@ -126,7 +129,7 @@ def test_the_verdict_names_a_chosen_fault_that_its_depth_never_injects():
     passed = [plan.pop() for _ in range(len(plan))]
 
     conclusion = conclude(SweepFindings(passed=passed), plan, settings, COMMAND_FLAGS)
-    line = "  untested   deadlock, which only the remaining attempts would inject"
+    line = "  untested   deadlock (--depth calls)"
     assert line in conclusion.full
 
 
@@ -398,6 +401,8 @@ def test_the_text_of_a_schedule_gives_the_same_schedule(signature, fault):
     observed = call(signature)
     point = observed.after if FAULT_SIDES[fault] == "after" else observed.before
     points = point._replace(is_startup=True), point._replace(skips_idle=True), point
+    if fault == "data-loss":
+        points = ActionPoint.of("db", 0), ActionPoint.of("cache-a", 12)
     steps = tuple(FaultStep(fault, each) for each in points)
     for schedule in (AttemptSchedule(steps), AttemptSchedule(order="ABA"), AttemptSchedule()):
         assert AttemptSchedule.parse(schedule.texts) == schedule

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple
 
+from splitbrain.checkers.runs.attempts import BEFORE_ACTION
 from splitbrain.errors import RequestError
 from splitbrain.nemesis.triggers.call_actions import CALL_FAULTS, ERROR_FAULTS
 from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, CallPoint, Name
@@ -24,6 +25,12 @@ CLIENT: Final = "client"
 FILES: Final = "files"
 """The callee of a program's changes to its files."""
 GRACEFUL_STOP: Final = "graceful-stop"
+SERVER_RESTART: Final = "server-restart"
+DATA_LOSS: Final = "data-loss"
+REPLICA_LAG: Final = "replica-lag"
+SQLITE_BUSY: Final = "sqlite-busy"
+REDELIVERY: Final = "redelivery"
+WEBHOOK_REDELIVERY: Final = "webhook-redelivery"
 DISK_FAULTS: Final = {"power": AFTER, "disk-full": BEFORE, "disk-error": BEFORE}
 """The faults that need a lossy disk. Many applications promise nothing about them."""
 FAULT_SIDES: Final = {
@@ -36,14 +43,26 @@ FAULT_SIDES: Final = {
     "partition": BEFORE,
     "silent-partition": BEFORE,
     **{fault: error.side for fault, error in ERROR_FAULTS.items()},
+    SERVER_RESTART: BEFORE,
+    REPLICA_LAG: BEFORE,
+    SQLITE_BUSY: BEFORE,
+    REDELIVERY: BEFORE,
+    WEBHOOK_REDELIVERY: BEFORE,
+    DATA_LOSS: BEFORE,
     **DISK_FAULTS,
 }
 """Whether each fault strikes before the callee receives the request, or after it has replied.
 
-``CRASHES`` and the graceful stop can strike on both sides.
+``CRASHES`` and ``SHUTDOWNS`` can strike on both sides.
 """
 CRASHES: Final = ("kill", "power")
-DEFAULT_FAULTS: Final = tuple(name for name in FAULT_SIDES if name not in DISK_FAULTS)
+SHUTDOWNS: Final = (GRACEFUL_STOP, SERVER_RESTART)
+ON_REQUEST: Final = (WEBHOOK_REDELIVERY, DATA_LOSS, *DISK_FAULTS)
+"""The faults that a correct application need not survive."""
+DEFAULT_FAULTS: Final = tuple(name for name in FAULT_SIDES if name not in ON_REQUEST)
+RESTARTS: Final = frozenset({SERVER_RESTART, DATA_LOSS})
+SERVER_FAULTS: Final = RESTARTS | {REPLICA_LAG}
+"""The faults that strike a database or a broker."""
 PROCESS_FAULTS: Final = frozenset({"kill", "pause", GRACEFUL_STOP})
 """The faults that strike the caller's process."""
 STORAGE_FAULTS: Final = frozenset({"callee-kill", *DISK_FAULTS})
@@ -53,6 +72,26 @@ UNPARSED: Final = {"tls": "TLS", "bytes": "an unknown protocol"}
 
 _ORDER: Final = re.compile(r"order ([A-Z]+)")
 _DOUBLE: Final = re.compile(r"double action ([1-9]\d{0,5})")
+_BEFORE_ACTION: Final = re.compile(rf"{BEFORE_ACTION}\((\S+)\)#(0|[1-9]\d{{0,5}})")
+
+
+class ActionPoint(CallPoint):
+    """The time before an action, at which a fault strikes a server. No call ever has this point.
+
+    Its ``occurrence`` is the number of the action, or 0 for the time before the test's preparations.
+
+    >>> str(ActionPoint.of("db", 2))
+    'before-action(db)#2'
+    """
+
+    __slots__ = ()
+
+    @classmethod
+    def of(cls, server: str, action: int) -> ActionPoint:
+        return cls(BEFORE, Name(CLIENT, server, ""), "", action)
+
+    def __str__(self) -> str:
+        return f"{BEFORE_ACTION}({self.name.callee})#{self.occurrence}"
 
 
 class FaultStep(NamedTuple):
@@ -64,11 +103,13 @@ class FaultStep(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> FaultStep:
         fault, _, at = text.partition(" at ")
+        if fault in RESTARTS and (match := _BEFORE_ACTION.fullmatch(at)):
+            return cls(fault, ActionPoint.of(match[1], int(match[2])))
         try:
-            point = CallPoint.parse(at)
+            point = None if fault == DATA_LOSS else CallPoint.parse(at)
         except RequestError:
             point = None
-        has_both_sides = fault in (*CRASHES, GRACEFUL_STOP)
+        has_both_sides = fault in (*CRASHES, *SHUTDOWNS)
         if point is None or not (has_both_sides or FAULT_SIDES.get(fault) == point.side):
             raise RequestError(
                 f"invalid attempt {text!r}: expected a value from the command that a failing sweep "
@@ -76,6 +117,10 @@ class FaultStep(NamedTuple):
                 "'order ABB'"
             )
         return cls(fault, point)
+
+    @property
+    def is_between_actions(self) -> bool:
+        return isinstance(self.point, ActionPoint)
 
     def __str__(self) -> str:
         return f"{self.fault} at {self.point}"
@@ -159,7 +204,7 @@ class Observed:
         is_excluded: whether the setting ``exclude`` selects it.
         is_in_action: whether an action was running when it was sent or answered.
         follows_fault: whether a fault had struck before it ended.
-        is_withdrawn: whether a graceful stop has ended its caller while the request was held.
+        is_withdrawn: whether a shutdown has ended its caller or its server while the request was held.
         actor: the letter of the racing request that caused it.
     """
 
@@ -172,6 +217,7 @@ class Observed:
     may_write: bool = False
     has_reply: bool = True
     errors: tuple[str, ...] = ()
+    is_repeatable: bool = False
     request_digests: tuple[str, ...] = ()
     reply_digests: tuple[str, ...] = ()
     details: CallDetails = NO_DETAILS

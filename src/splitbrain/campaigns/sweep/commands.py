@@ -16,6 +16,7 @@ from splitbrain.campaigns.sweep.applications.action_data import DATA
 from splitbrain.campaigns.sweep.applications.probing import with_descendants
 from splitbrain.campaigns.sweep.attempts.handle import Sweep
 from splitbrain.campaigns.sweep.attempts.observer import DOUBLE_OUTCOME, OUTCOME, outcomes_text
+from splitbrain.campaigns.sweep.calls import CLIENT, SQLITE_BUSY
 from splitbrain.checkers.runs.node_crash import last_relevant_line
 from splitbrain.errors import CannotError, RequestError
 from splitbrain.substrates.sockets.resumption import status_of
@@ -54,7 +55,8 @@ class _Exit(NamedTuple):
 class CommandTest:
     """Acts with one command, or races several, and then checks with another, if there is one.
 
-    An action with its own ``{data}`` is the program under test, so it is run again after a kill.
+    An action with its own ``{data}`` is the program under test, so it is run again after a kill,
+    or after it has failed at a busy SQLite database.
 
     Raises:
         RequestError: a command is malformed.
@@ -113,13 +115,15 @@ class CommandTest:
         if ending.had_leftovers and not sweep._attempt.faults.struck:
             traffic.has_leftovers = True
         # A control that kills the command must keep its damage.
-        while self._is_killed and DATA in _placeholders_in(words) and not control:
+        is_interrupted = self._is_killed or (ending.code and _was_locked_out(sweep))
+        while is_interrupted and DATA in _placeholders_in(words) and not control:
             traffic.has_rerun = True
             ending = self._run_action(sweep, words, environment)
             if ending.code and not self._is_killed:
                 error = last_relevant_line(ending.output) or ending.status
                 traffic.failed_rerun = traffic.failed_rerun or error
                 raise CommandFailed(f"it failed when it was run again: {error}")
+            is_interrupted = self._is_killed
         if ending.code:
             raise CommandFailed(str(ending))
 
@@ -192,6 +196,12 @@ class CommandTest:
                 return True
             await asyncio.sleep(0.01)
         return False
+
+
+def _was_locked_out(sweep: Sweep) -> bool:
+    """Whether the action has found its SQLite database busy. That lock ends with its tracer."""
+    calls = sweep._attempt.traffic.calls
+    return any(call.fault == SQLITE_BUSY and call.node == CLIENT for call in list(calls))
 
 
 async def _kill_other_processes(first: int) -> bool:

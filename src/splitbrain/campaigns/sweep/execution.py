@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Final, Protocol, Self
 
 from splitbrain.campaigns.sweep.applications.application import SweptApplication, starting_text
+from splitbrain.campaigns.sweep.applications.disks import HasDataDirectories
 from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt
 from splitbrain.campaigns.sweep.attempts.handle import Sweep
 from splitbrain.campaigns.sweep.calls import NO_FAULTS, AttemptSchedule
@@ -543,8 +544,8 @@ class Sweeper:
         services = self._application.services.items()
         owners = {name for name, nodes in services if programs.intersection(nodes)}
         findings.killable = owners - self._application.protected
-        findings.servers = {name: len(nodes) for name, nodes in services if name not in owners}
         findings.has_programs = bool(owners)
+        findings.has_disks = isinstance(self._application, HasDataDirectories)
         findings.has_active_programs = bool(owners - self._application.passive)
         findings.parallel = sum(attempt.is_parallel for attempt in records.attempts)
         findings.jobs = self._jobs.most

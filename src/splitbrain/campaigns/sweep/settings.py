@@ -28,6 +28,7 @@ MORE_TIME: Final = "If it is only slow, raise the sweep's setting ready_s (--rea
 BLIND_CHECK, LEADS, DOUBLE = FAIL_ON = ("blind-check", "leads", "double")
 """The doubts that the setting ``fail_on`` can turn into failures."""
 _JOBS_MAX: Final = 256
+_LOCK_PERIODS: Final = 7
 _DURATION_UNITS: Final[Mapping[str, Unit]] = {
     "minutes": "m",
     "recovery_s": "s",
@@ -101,6 +102,11 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
         settings = cls(**values)
         settings._reject_conflicts()
         return settings
+
+    @property
+    def longest_lock_s(self) -> float:
+        """The limit of ``sqlite-busy``. It exceeds the common busy timeouts of up to 30 s."""
+        return _LOCK_PERIODS * max(self.recovery_s, SweepSettings().recovery_s)
 
     def _reject_conflicts(self) -> None:
         if BLIND_CHECK in self.fail_on and not self.controls:

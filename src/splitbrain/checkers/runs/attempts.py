@@ -27,6 +27,8 @@ EXITED, UNHEALTHY, MISSED = "program-exit", "program-unhealthy", "missed"
 HUNG, UNPREPARED = "hung-call", "failed-preparation"
 DURING_STARTUP: Final = " during startup"
 """Ends the trigger point of a fault that precedes the test."""
+BEFORE_ACTION: Final = "before-action"
+"""Begins the trigger point of a fault that strikes a server, and no call."""
 FAILED_CHECK, PROGRAM_DOWN = "failed-check", "program-down"
 NO_EFFECT, TEST_ERROR = "no-effect", "test-error"
 

@@ -45,6 +45,8 @@ _LOST_REQUESTS: Final = frozenset(
         "rejected-504",
     }
 )
+_AT_SERVERS: Final = ("server-restart", "data-loss", "replica-lag")
+"""These faults name a service in place of a node."""
 _FAULT_NOTES: Final = {
     "start-kill": "{node} was killed",
     "stop-kill": "{node} was restarted",
@@ -52,6 +54,13 @@ _FAULT_NOTES: Final = {
     "stop-callee-kill": "{node} was restarted",
     "start-graceful-stop": "{node} got its stop signal",
     "stop-graceful-stop": "{node} was restarted",
+    "start-server-restart": "{node} was shut down",
+    "stop-server-restart": "{node} was ready again",
+    "start-data-loss": "{node} was shut down",
+    "stop-data-loss": "{node} was ready again, without its data",
+    "start-replica-lag": "the replicas of {node} stopped applying changes",
+    "stop-replica-lag": "the replicas of {node} had caught up",
+    "stop-sqlite-busy": "the database was unlocked",
     "start-power": "the power failed",
     "stop-power": "the programs were restarted",
     "stop-disk-full": "the disk had space again",
@@ -230,7 +239,7 @@ def _arrows(call: StoredCall, mark: str, *, is_related: bool) -> Iterator[Diagra
     prefix = f"{call.actor}: " if call.actor else ""
     noun = FAULT_NOUNS[call.fault][0] if call.fault else ""
     is_early_kill = call.fault in ("kill", "power") and call.replied_ns is None
-    is_withdrawn = call.fault == "graceful-stop" and call.effect == CallEffect.NOT_EXECUTED
+    is_withdrawn = call.effect == CallEffect.NOT_EXECUTED and not call.is_file
     is_reply_lost = call.fault in _LOST_REPLIES and not is_early_kill
     yield DiagramRow(
         kind="request",
@@ -303,7 +312,9 @@ def _note(op: Op, value: _Value, calls: Sequence[StoredCall]) -> DiagramRow | No
         note.text = _FAULT_NOTES[op.f].format(node=node)
         note.style = "struck"
         services = (call.caller for call in calls if call.node == node)
-        note.source = note.target = next(services, node.rpartition("-")[0] or CLIENT)
+        is_server = op.f.endswith(_AT_SERVERS)
+        service = node if is_server else next(services, node.rpartition("-")[0] or CLIENT)
+        note.source = note.target = service
         if op.f in ("stop-pause", "stop-late-request"):
             # The end of the fault is recorded only after the callee has had time to reply.
             held = (

@@ -112,6 +112,7 @@ class HeldCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             action of a trigger.
         triggers: the IDs of the triggers that have counted it.
         errors: the errors with which the proxy can answer it.
+        is_repeatable: whether the proxy can keep a copy of its request.
         request_digests: stand for its values (see ``digests``), like ``reply_digests``.
     """
 
@@ -129,6 +130,7 @@ class HeldCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     state: Literal["forwarded", "held", "struck"] = "forwarded"
     triggers: tuple[int, ...] = ()
     errors: tuple[str, ...] = ()
+    is_repeatable: bool = False
     request_digests: tuple[str, ...] = ()
     reply_digests: tuple[str, ...] = ()
     details: CallDetails = NO_DETAILS
@@ -157,12 +159,13 @@ class Action(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     Attributes:
         hold_s: how much longer it is held.
         ending: whether it is then forwarded, its connection is reset, or the caller gets an error.
+            ``copy`` forwards a request, and keeps it for the operation ``resend``.
         error: which of the call's ``errors`` the caller gets.
         cuts: the links that have ``cut_state`` while it is held.
     """
 
     hold_s: float = 0.0
-    ending: Literal["forward", "reset", "error"] = "forward"
+    ending: Literal["forward", "reset", "error", "copy"] = "forward"
     error: str = "503"
     cuts: tuple[str, ...] = ()
     cut_state: LinkState = LinkState()
@@ -178,6 +181,8 @@ class Trigger(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         earlier_calls: the numbers of further calls that do not match.
         first: the number of the first match that is held. All later ones are also held.
         action: if given, the proxy applies it to that match by itself, and holds no other.
+        is_at_lock: whether it waits for the lock that precedes an SQLite commit. The lock is then
+            reported as the commit's request.
     """
 
     id: int
@@ -189,6 +194,7 @@ class Trigger(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     earlier_calls: frozenset[int] = frozenset()
     first: int = 1
     action: Action | None = None
+    is_at_lock: bool = False
 
     def matches(self, call: HeldCall) -> bool:
         if self.unlike and self.unlike.includes(call.request_digests, call.reply_digests):
@@ -243,7 +249,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     Attributes:
         op: ``open``, ``set``, ``arm``, ``disarm``, ``watch``, ``triggers``, ``keep``, ``act``,
-            ``counts`` or ``ping``.
+            ``resend``, ``counts`` or ``ping``.
         links: the links to create, for ``open``.
         seed: the seed for jitter, for ``open``.
         states: the new link states, for ``set``.

@@ -32,6 +32,7 @@ class _Server:
         self._file_links: dict[str, FileLink] = {}
         self._file_names = FileNames()
         self._traps: dict[int, tuple[Trap, list[Link]]] = {}
+        self._resending: asyncio.Task[None] | None = None
         self._watch = CallWatch(
             report=lambda call: send(Reply(id=0, call=call)),
             set_state=self._cut,
@@ -73,6 +74,9 @@ class _Server:
             return Reply(id=request.id, report=self._disarm(request.trap_id))
         elif request.op in ("watch", "triggers", "keep", "act"):
             self._control_calls(request)
+        elif request.op == "resend":
+            name, data = self._watch.copy
+            self._resending = asyncio.create_task(self._links[name].send(data))
         elif request.op == "counts":
             return Reply(
                 id=request.id,

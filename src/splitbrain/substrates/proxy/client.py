@@ -147,6 +147,10 @@ class Proxies:
         """Reset the connection, so that the held request or reply never arrives."""
         self.act(call, Action(ending="reset"))
 
+    async def resend(self) -> None:
+        """Begin to send the request that an action has copied through its link again."""
+        await self._request(Request(id=0, op="resend"))
+
     async def counts(self) -> Mapping[str, Counts]:
         """Return the proxies' counts. They are supporting evidence, not proof of effect."""
         return (await self._request(Request(id=0, op="counts"))).counts

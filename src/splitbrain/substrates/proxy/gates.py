@@ -46,7 +46,7 @@ class ParsedConnection:
     ) -> None:
         self.watch = watch
         self.reset = reset
-        self._link = link
+        self.link = link
         self._parser = parser
         self._pending: dict[ParsedCall, int] = {}
         self._has_sent_plumbing = False
@@ -68,7 +68,7 @@ class ParsedConnection:
         awaits_reply = gate is self.requests and call.has_reply and not call.outcome
         if awaits_reply and len(self._pending) < _PENDING_MAX:
             self._pending[call] = number
-        if self._link not in self.watch.links:
+        if self.link not in self.watch.links:
             return False
         return self.watch.offer(self._describe(call, number, gate.side), gate)
 
@@ -111,7 +111,7 @@ class ParsedConnection:
         number = self._pending.pop(call, None)
         if number is None:
             call.has_reply = False  # its request may still be waiting at the other gate
-        elif self._link in self.watch.links:
+        elif self.link in self.watch.links:
             self.watch.offer(self._describe(call, number, "abandoned"), None)
 
     def abandon(self) -> None:
@@ -126,7 +126,7 @@ class ParsedConnection:
             self._has_sent_plumbing = is_plumbing
         elif self._has_sent_plumbing:
             self._has_sent_plumbing = False
-            if is_plumbing and self._link in self.watch.links:
+            if is_plumbing and self.link in self.watch.links:
                 self.watch.plumbing += 1
 
     def _describe(
@@ -141,7 +141,7 @@ class ParsedConnection:
         return HeldCall(
             number=number,
             side=side,
-            link=self._link,
+            link=self.link,
             protocol=call.protocol,
             signature=call.signature,
             writes=call.writes,
@@ -151,6 +151,7 @@ class ParsedConnection:
             has_reply=call.has_reply,
             time_ns=time.monotonic_ns(),
             errors=call.errors,
+            is_repeatable=bool(call.copy),
             request_digests=call.request_digests,
             reply_digests=digests_of(call.result) if is_reply else (),
             details=details,
@@ -229,6 +230,10 @@ class CallGate:
 
     def drop(self) -> None:
         self.connection.drop()
+
+    def copy(self) -> tuple[str, bytes]:
+        assert self._held is not None
+        return self.connection.link, self._held.copy
 
     def answer_with_error(self, error: str) -> None:
         """Give the caller an error instead of forwarding the held request or reply.

@@ -12,6 +12,7 @@ sender.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import socket
 import struct
 from collections.abc import Callable, Sequence
@@ -353,8 +354,21 @@ class Link:
             )
         else:
             self._server = await loop.create_server(factory, "127.0.0.1", 0, backlog=128)
-        port: int = self._server.sockets[0].getsockname()[1]
-        return port
+        return self._port
+
+    @property
+    def _port(self) -> int:
+        assert self._server is not None
+        return int(self._server.sockets[0].getsockname()[1])
+
+    async def send(self, request: bytes) -> None:
+        """Act as a client of this link, and discard the reply."""
+        with contextlib.suppress(OSError):
+            reader, writer = await asyncio.open_connection("127.0.0.1", self._port)
+            with contextlib.closing(writer):
+                writer.write(request)
+                while await reader.read(BUFFER_BYTES_MAX):
+                    pass
 
     def parse(self, reset: Callable[[], None]) -> ParsedConnection | None:
         """Return the gates for a new connection, if this link recognizes calls."""

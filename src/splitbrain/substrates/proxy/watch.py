@@ -27,6 +27,7 @@ class HoldingGate(Protocol):
     def release(self) -> None: ...
     def drop(self) -> None: ...
     def answer_with_error(self, error: str) -> None: ...
+    def copy(self) -> tuple[str, bytes]: ...
 
 
 @dataclass
@@ -49,6 +50,7 @@ class CallWatch:
         catalog: is passed to the parsers of new connections.
         random_names: masks the signatures of all calls.
         plumbing: how many exchanges on these links were not calls, such as logins.
+        copy: the link and the bytes of the latest request that an action has copied.
     """
 
     def __init__(
@@ -60,6 +62,7 @@ class CallWatch:
         self.catalog = NO_CATALOG
         self.random_names = NO_RANDOM_NAMES
         self.plumbing = 0
+        self.copy = ("", b"")
         self.numbers = itertools.count(1)
         self._report = report
         self._set_state = set_state
@@ -101,6 +104,16 @@ class CallWatch:
             self._report(replace(call, triggers=ids))
         return key in self._holds
 
+    def awaits_lock(self, commit: HeldCall) -> bool:
+        """Whether a trigger waits for the lock of this commit, which would be the next call."""
+        commit = replace(commit, signature=self.random_names.mask(commit.signature))
+        for trigger in self._triggers:
+            missing = trigger.first - self._matches[trigger.id]
+            is_due = missing == 1 or (missing < 1 and trigger.action is None)
+            if trigger.is_at_lock and is_due and trigger.matches(commit):
+                return True
+        return False
+
     def _is_acting(self, trigger: Trigger) -> bool:
         return trigger.action is not None and self._matches[trigger.id] == trigger.first
 
@@ -132,6 +145,8 @@ class CallWatch:
             hold.timer = loop.call_later(action.hold_s, self.act, number, side, ending)
             return
         del self._holds[number, side]
+        if action.ending == "copy":
+            self.copy = hold.gate.copy()
         if action.ending == "reset":
             hold.gate.drop()
         elif action.ending == "error":

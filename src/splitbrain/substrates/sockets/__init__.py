@@ -5,6 +5,7 @@
 - ``resumption`` continues the calls that a signal interrupts only because the process is traced.
 - ``notification`` replaces ``interception`` for the recorder if a program fails under ptrace.
 - ``file_changes`` uses the same interception to report their changes to files to the proxy.
+  With ``busy_lock``, it can make an SQLite database busy.
   ``sidecar`` does that for the processes of a container.
 - ``diagnostics`` reads the TCP connections to given ports, whichever process has opened them.
 """

@@ -22,13 +22,17 @@ import struct
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+if __package__:
+    from splitbrain.substrates.sockets import busy_lock
+else:
+    import busy_lock  # type: ignore[import-not-found,no-redef]
+
 _ON_DESCRIPTORS = {
     "write": ("write", 0), "pwrite64": ("write", 0), "writev": ("write", 0),
     "pwritev": ("write", 0), "pwritev2": ("write", 0), "sendfile": ("write", 0),
     "copy_file_range": ("write", 2), "splice": ("write", 2), "ftruncate": ("truncate", 0),
     "fallocate": ("allocate", 0), "fsync": ("sync", 0), "fdatasync": ("sync", 0),
-    "mmap": ("map", 4), "fcntl": ("unlock", 0), "fchmod": ("chmod", 0),
-    "fsetxattr": ("setxattr", 0),
+    "mmap": ("map", 4), "fchmod": ("chmod", 0), "fsetxattr": ("setxattr", 0),
 }  # fmt: skip
 """The kind of each call, and the position of its descriptor among the arguments."""
 _ON_PATHS = {
@@ -45,13 +49,17 @@ _ON_PATHS = {
 _NOT_STORAGE = ("/proc/", "/sys/")
 _CURRENT_DIRECTORY = -100 & 0xFFFFFFFF
 _PROT_WRITE = 2
-_F_UNLCK = 2
+_F_WRLCK, _F_UNLCK = 1, 2
 _PATH_BYTES_MAX = 4096
 _EXCERPT_BYTES = 512
 _TEMPORARY_DIRECTORY_MODE = 0o700
 _SQLITE_MAGIC = b"SQLite format 3\0"
 _WAL_WRITER_BYTE = 120
 """The byte of the ``-shm`` file that SQLite's writer locks."""
+_RESERVED_BYTE = 0x40000001
+"""The byte of the database that it locks instead, if there is no write-ahead log."""
+_INDEX_READY_BYTE = 12
+"""It is 0 in the ``-shm`` file until a recovery, which also takes the writer's lock, has ended."""
 _LOCK = struct.Struct("hhq")
 """The type, origin and start in ``struct flock``."""
 _VECTOR = struct.Struct("PN")
@@ -77,7 +85,7 @@ class FileChanges:
         on_refusal: called with the path of such a file.
     """
 
-    calls = (*_ON_DESCRIPTORS, *_ON_PATHS, "io_submit", "sync", "syncfs")
+    calls = (*_ON_DESCRIPTORS, *_ON_PATHS, "fcntl", "io_submit", "sync", "syncfs")
 
     def __init__(
         self,
@@ -101,6 +109,9 @@ class FileChanges:
         self._unread = b""
         self._locked: set[str] = set()
         """The SQLite databases whose writer has locked the index of the write-ahead log."""
+        self._wanted: dict[int, tuple[str, str, int]] = {}
+        """The database, the file and the byte that a thread is about to lock."""
+        self._busy: dict[str, busy_lock.BusyLock] = {}
 
     def before(self, thread: int, name: str, arguments: Sequence[int]) -> bool:
         try:
@@ -134,8 +145,32 @@ class FileChanges:
             data = self._proxy.recv(1 << 16)
         *lines, self._unread = (self._unread + data).split(b"\n")
         has_proxy_exited = not data
-        numbers = list(self._held) if has_proxy_exited else [int(line) for line in lines]
-        return [self._held.pop(number) for number in numbers if number in self._held]
+        if has_proxy_exited:
+            lines = [b"%d" % number for number in self._held]
+        threads = []
+        for number, *times_s in map(bytes.split, lines):
+            if thread := self._held.pop(int(number), 0):
+                threads.append(thread)
+                wanted = self._wanted.pop(thread, None)
+                if wanted and times_s:
+                    self._lock_first(thread, wanted, *map(float, times_s))
+        return threads
+
+    def _lock_first(
+        self, thread: int, wanted: tuple[str, str, int], least_s: float, most_s: float
+    ) -> None:
+        database, path, byte = wanted
+        path = _seen_by(thread, path)
+        try:
+            lock = busy_lock.BusyLock(path, byte, least_s, most_s, self._report_unlock)
+        except OSError:
+            self._report_unlock(False)
+        else:
+            lock.note_try(thread)
+            self._busy[database] = lock
+
+    def _report_unlock(self, is_awaited: bool) -> None:
+        self._send({"thread": 0, "is_unlocked": True, "is_awaited": is_awaited})
 
     def _hold(self, thread: int, report: Report) -> None:
         number = next(self._numbers)
@@ -154,6 +189,8 @@ class FileChanges:
             for root in self._roots:
                 _sync_lossy_disk(root)
             return None
+        if name == "fcntl":
+            return self._describe_lock(thread, arguments)
         describe = _descriptor_change if name in _ON_DESCRIPTORS else _path_change
         change = describe(thread, name, arguments)
         if change is None:
@@ -166,18 +203,49 @@ class FileChanges:
             os.kill(thread, signal.SIGKILL)  # the kernel then skips the call
             return None
         database = _sqlite_database(thread, path)
-        if change["kind"] == "unlock":
-            if not self._ends_write_lock(thread, database, arguments[2]):
-                return None
-        elif database and path.endswith("-shm"):  # SQLite rebuilds it after a crash
+        if database and path.endswith("-shm"):  # SQLite rebuilds it after a crash
             return None
+        return self._completed(change, database)
+
+    def _completed(self, change: Report, database: str) -> Report:
         change["is_locked"] = database in self._locked
-        paths = {"path": path, "source": change.get("source", ""), "database": database}
+        paths = {
+            "path": change["path"],
+            "source": change.get("source", ""),
+            "database": database,
+        }
         change["is_outside"] = not any(map(self._within_data, paths.values()))
-        for field, absolute in paths.items():
-            shown = self._within_data(absolute) or absolute
-            change[field] = os.fsencode(shown).decode(errors="backslashreplace")
-        return change
+        return change | {field: self._shown(path) for field, path in paths.items()}
+
+    def _shown(self, path: str) -> str:
+        return os.fsencode(self._within_data(path) or path).decode(errors="backslashreplace")
+
+    def _describe_lock(self, thread: int, arguments: Sequence[int]) -> Report | None:
+        """Describe the beginning of SQLite's write transaction, or its end in a write-ahead log."""
+        kind, _, start = _LOCK.unpack(_read(thread, arguments[2], _LOCK.size))
+        if start not in (_WAL_WRITER_BYTE, _RESERVED_BYTE):
+            return None
+        path = os.readlink(f"/proc/{thread}/fd/{arguments[0] & 0xFFFFFFFF}")
+        is_wal = start == _WAL_WRITER_BYTE
+        if self._is_ignored(path) or is_wal != path.endswith("-shm"):
+            return None
+        database = _sqlite_database(thread, path) if is_wal else path
+        if not database:
+            return None
+        if is_wal and kind == _F_UNLCK:
+            self._locked.discard(database)
+            return self._completed({"kind": "unlock", "path": path}, database)
+        if kind != _F_WRLCK:
+            return None
+        if database in self._busy and self._busy[database].is_held:
+            self._busy[database].note_try(thread)
+            return None
+        if is_wal:
+            self._locked.add(database)
+        if not self._within_data(database) or (is_wal and _needs_recovery(thread, path)):
+            return None
+        self._wanted[thread] = database, path, start
+        return self._completed({"kind": "lock", "path": path}, database)
 
     def _is_ignored(self, path: str) -> bool:
         return path.startswith(self._ignored) or "/__pycache__" in path
@@ -192,16 +260,6 @@ class FileChanges:
         if self._within_data(path) or not os.path.lexists(seen):
             return ""
         return path if _created_ns(seen) < self._guarded_before_ns else ""
-
-    def _ends_write_lock(self, thread: int, database: str, pointer: int) -> bool:
-        kind, _, start = _LOCK.unpack(_read(thread, pointer, _LOCK.size))
-        if not database or start != _WAL_WRITER_BYTE:
-            return False
-        if kind != _F_UNLCK:
-            self._locked.add(database)
-            return False
-        self._locked.discard(database)
-        return True
 
     def _within_data(self, path: str) -> str:
         """Return the name of a path in reports, or "" if it is outside the data."""
@@ -218,8 +276,6 @@ def _descriptor_change(thread: int, name: str, arguments: Sequence[int]) -> Repo
     if not path.startswith("/"):  # a socket or a pipe
         return None
     if kind == "map" and not arguments[2] & _PROT_WRITE:
-        return None
-    if kind == "unlock" and not path.endswith("-shm"):
         return None
     status = os.stat(link)
     if not status.st_nlink or stat.S_IFMT(status.st_mode) not in (stat.S_IFREG, stat.S_IFDIR):
@@ -311,6 +367,11 @@ def _sqlite_database(thread: int, path: str) -> str:
     with open(location, "rb", buffering=0) as file:
         start = file.read(len(_SQLITE_MAGIC))
     return database if start in (_SQLITE_MAGIC, b"") else ""
+
+
+def _needs_recovery(thread: int, index: str) -> bool:
+    with open(_seen_by(thread, index), "rb", buffering=0) as file:
+        return not any(os.pread(file.fileno(), 1, _INDEX_READY_BYTE))
 
 
 def _sync_lossy_disk(root: str) -> None:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+import contextlib
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from functools import cached_property
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from splitbrain import QUERY_TIMEOUT_S, Dialect, Links, Setting
 from splitbrain.systems.common.options import require_own_single_server
 from splitbrain.systems.common.pods import has_existing_replicas
+from splitbrain.systems.common.replicas import LaggingReplicas
 from splitbrain.systems.common.replication import ReplicatedServers, Replication
 from splitbrain.systems.common.saved_states import SavedStates
 from splitbrain.systems.common.sessions import closing
@@ -23,7 +25,7 @@ if TYPE_CHECKING:
     from splitbrain.systems.mysql.session import Connection
 
 
-class MySqlDeployment(ReplicatedServers, SavedStates):
+class MySqlDeployment(ReplicatedServers, SavedStates, LaggingReplicas):
     __latest: SavedDatabases | None = None
 
     @cached_property
@@ -90,6 +92,23 @@ class MySqlDeployment(ReplicatedServers, SavedStates):
         saved.save()
         self.__latest = saved
         return saved.restore
+
+    @contextlib.asynccontextmanager
+    async def holding_replication(self, replica: str) -> AsyncIterator[None]:
+        async with closing(await self.open(replica, QUERY_TIMEOUT_S)) as connection:
+            await connection.ask("FLUSH TABLES WITH READ LOCK")  # it ends with the session
+            yield
+
+    async def is_following(self, replica: str) -> bool:
+        return bool(await self._last_value(replica, "SHOW STATUS LIKE 'Slave_running'") == "ON")
+
+    async def applied_position(self, node: str) -> int:
+        gtids = await self._last_value(node, "SELECT @@gtid_current_pos")
+        return sum(int(gtid.rpartition("-")[2]) for gtid in gtids.split(",") if gtid)
+
+    async def _last_value(self, node: str, query: str) -> Any:
+        async with closing(await self.open(node, QUERY_TIMEOUT_S)) as connection:
+            return (await connection.ask(query)).rows[-1][-1]
 
     async def applied_settings(self, node: str) -> Sequence[Setting]:
         async with closing(await self.open(node, QUERY_TIMEOUT_S)) as connection:

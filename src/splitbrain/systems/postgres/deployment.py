@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import contextlib
+from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from splitbrain import QUERY_TIMEOUT_S, FaultWording, Setting, maintenance
 from splitbrain.systems.common.options import require_own_single_server
+from splitbrain.systems.common.replicas import LaggingReplicas
 from splitbrain.systems.common.replication import ReplicatedServers, Replication
 from splitbrain.systems.common.saved_states import SavedStates
 from splitbrain.systems.common.sessions import closing
@@ -20,13 +22,15 @@ _EFFECTIVE_SETTINGS: Final = "SELECT name, current_setting(name), unit FROM pg_s
 _TIMELINE: Final = """SELECT CASE WHEN pg_is_in_recovery() THEN '0'
     ELSE substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8) END"""
 """Needs no privileges, and changes at the promotion instead of at the next checkpoint."""
+_POSITION: Final = """SELECT (CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()
+    ELSE pg_current_wal_flush_lsn() END - '0/0')::bigint"""
 _UNITS: Final = {"ms": 0.001, "min": 60, "kB": 1024, "8kB": 8192, "MB": 1 << 20}
 _ESSENTIAL: Final = ("fsync", "synchronous_commit", "synchronous_standby_names")
 _MAINTENANCE_TIMEOUT_S: Final = 60.0
 _CHECKPOINTER_VIEW_SINCE: Final = 170000
 
 
-class PostgresDeployment(ReplicatedServers, SavedStates):
+class PostgresDeployment(ReplicatedServers, SavedStates, LaggingReplicas):
     __latest: SavedDatabases | None = None
 
     def _server(self, node: str) -> str:
@@ -82,6 +86,21 @@ class PostgresDeployment(ReplicatedServers, SavedStates):
         saved.save()
         self.__latest = saved
         return saved.restore
+
+    @contextlib.asynccontextmanager
+    async def holding_replication(self, replica: str) -> AsyncIterator[None]:
+        await self._execute(replica, "SELECT pg_wal_replay_pause()")
+        try:
+            yield
+        finally:
+            await self._execute(replica, "SELECT pg_wal_replay_resume()")
+
+    async def is_following(self, replica: str) -> bool:
+        query = "SELECT 1 FROM pg_stat_wal_receiver WHERE status = 'streaming'"
+        return bool(await self._execute(replica, query))
+
+    async def applied_position(self, node: str) -> int:
+        return int(await self._execute(node, _POSITION))
 
     async def transfer_leader(self, leader: str, to: str) -> None:
         await self.replication.switch_over(to)

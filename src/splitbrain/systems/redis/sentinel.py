@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+import contextlib
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from splitbrain import Definite, Undetermined, end_tasks, operation
 from splitbrain.systems.common.options import require_own_single_server
+from splitbrain.systems.common.replicas import LaggingReplicas
 from splitbrain.systems.common.saved_states import SavedStates
 from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.redis.deployment import RedisDeployment
@@ -21,15 +23,17 @@ if TYPE_CHECKING:
 
 _SWITCHOVER_TIMEOUT_S: Final = 5.0
 _RESTORE_TIMEOUT_S: Final = 60.0
+_PAUSE_MS: Final = "3600000"
 
 
-class SentinelDeployment(RedisDeployment, SavedStates):
+class SentinelDeployment(RedisDeployment, SavedStates, LaggingReplicas):
     def __init__(self) -> None:
         super().__init__()
         self._is_single = len(self.spec.nodes) == 1
         self._sentinel_clients: dict[str, SentinelClient] = {}
         self._listeners: list[asyncio.Task[None]] = []
         self._switchover: asyncio.Task[None] | None = None
+        self._has_saved_state = False
 
     def _create_sentinel_client(self, node: str) -> SentinelClient:
         from splitbrain.systems.redis.connection import SentinelClient
@@ -58,11 +62,33 @@ class SentinelDeployment(RedisDeployment, SavedStates):
 
         require_own_single_server(self.spec)
         async with closing(self._direct(self.spec.nodes[0], _RESTORE_TIMEOUT_S)) as connection:
+            if not self._has_saved_state:
+                # A setup stands for the configuration file, so its settings must survive a restart.
+                await connection.ask_all([("CONFIG", "REWRITE")])
+                self._has_saved_state = True
             return partial(self._restore, await save_keys(connection))
 
     async def _restore(self, saved: SavedKeys) -> None:
         async with closing(self._direct(self.spec.nodes[0], _RESTORE_TIMEOUT_S)) as connection:
             await saved.restore(connection)
+
+    @contextlib.asynccontextmanager
+    async def holding_replication(self, replica: str) -> AsyncIterator[None]:
+        """A replica also pauses the commands of its primary. This requires Redis 6.2."""
+        await self.ask(replica, "CLIENT", "PAUSE", _PAUSE_MS, "WRITE")
+        try:
+            yield
+        finally:
+            await self.ask(replica, "CLIENT", "UNPAUSE")
+
+    async def is_following(self, replica: str) -> bool:
+        return (await self._replication(replica)).get("master_link_status") == "up"
+
+    async def applied_position(self, node: str) -> int:
+        from splitbrain.systems.redis.connection import info_of
+
+        info = info_of(await self.ask(node, "INFO", "replication"))
+        return int(info.get("slave_repl_offset", info["master_repl_offset"]))
 
     async def _serves(self, node: str) -> bool:
         replication = await self._replication(node)

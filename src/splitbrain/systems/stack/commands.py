@@ -29,6 +29,7 @@ from splitbrain.systems.stack.definition import (
 from splitbrain.systems.stack.supervisor import supervised
 from splitbrain.systems.stack.templates import (
     NODE_PLACEHOLDERS,
+    REPLICATION_FIELDS,
     SERVICE_FIELDS,
     expand,
     placeholders,
@@ -53,8 +54,10 @@ def _url(system: SystemUnderTest, addresses: Sequence[str]) -> str:
     return f"http://{addresses[0]}"
 
 
-def _fields(name: str, system: SystemUnderTest) -> list[str]:
-    additional = ("data",) if isinstance(system, CommandSystem) else system.server.ports
+def _fields(name: str, system: SystemUnderTest, nodes: int) -> list[str]:
+    additional = ["data"] if isinstance(system, CommandSystem) else list(system.server.ports)
+    if nodes > 1 and not isinstance(system, CommandSystem):
+        additional += REPLICATION_FIELDS
     return [f"{name}.{suffix}" for suffix in (*SERVICE_FIELDS, *additional)]
 
 
@@ -85,7 +88,7 @@ def check_placeholders(stack: Stack, systems: Mapping[str, SystemUnderTest], nam
             remedy = "Share the directory of a command with one node"
             _check_data(other, systems[other], nodes_of(stack, other), remedy)
             continue
-        fields = _fields(other, systems[other])
+        fields = _fields(other, systems[other], stack.services[other].nodes)
         if dot and placeholder not in fields:
             raise UnknownName("placeholder", placeholder, fields)
         if not listens(stack, other):
@@ -224,8 +227,9 @@ class OutsideView:
             raise RequestError(f"{name} has no address, because it does not use {{port}}")
         if field in system.server.ports:
             return ",".join(self._addresses[node, field] for node in chosen)
-        if dot and field not in SERVICE_FIELDS:
-            raise UnknownName("placeholder", placeholder, _fields(name, system))
+        fields = _fields(name, system, len(chosen))
+        if dot and placeholder not in fields:
+            raise UnknownName("placeholder", placeholder, fields)
         value = _field(system, [self._addresses[node, ""] for node in chosen], field)
         if not (value or field):
             raise RequestError(
@@ -243,6 +247,8 @@ class OutsideView:
 
 
 def _field(system: SystemUnderTest, addresses: Sequence[str], field: str) -> str:
+    if field in REPLICATION_FIELDS:
+        return _url(system, [addresses[REPLICATION_FIELDS.index(field)]])
     host, port = split_address(addresses[0])
     login = urlsplit(_url(system, addresses[:1]))
     return {

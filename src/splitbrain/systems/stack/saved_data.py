@@ -74,6 +74,16 @@ async def save_data(running: RunningSystem, testbed: Testbed) -> Callable[[], Aw
         return partial(service.restore_files, await service.save_files())
 
 
+async def restarter_of(
+    running: RunningSystem, testbed: Testbed
+) -> Callable[[], Awaitable[None]]:
+    """Given a service that is ready, return the function that starts it again after a stop."""
+    spec = cast("HasRunInfo", testbed).run.spec
+    service = _Service(running, testbed, RunOptions.of(spec).ready_seconds)
+    await service.select_probes()
+    return service.start
+
+
 def was_restarted(running: RunningSystem) -> bool:
     """Whether the latest ``save_data`` has stopped the servers, and saved only their files."""
     return not isinstance(running, DeployedCluster) or _saved_by.get(running) == "files"
@@ -161,7 +171,7 @@ class _Service:
             await session.get("ready")
         return True
 
-    async def _start(self) -> None:
+    async def start(self) -> None:
         await gather_all(node.restart() for node in self._nodes)
         deadline_s = asyncio.get_running_loop().time() + self._ready_s
         for problem, probe in self._probes.items():
@@ -178,7 +188,7 @@ class _Service:
         with self.explaining("restore"):
             if any(node.state().status != "running" for node in self._nodes):
                 await gather_all(node.resume() for node in self._nodes)
-                await self._start()
+                await self.start()
             await call_plugin(restore)
 
     async def save_files(self) -> Sequence[Callable[[], None]]:
@@ -193,7 +203,7 @@ class _Service:
         try:
             return await asyncio.to_thread(self._copy_out, f"{files.directory}/data")
         finally:
-            await self._start()
+            await self.start()
 
     def _copy_out(self, parent: str) -> list[Callable[[], None]]:
         if not any(os.listdir(node.data_dir) for node in self._nodes):
@@ -209,7 +219,7 @@ class _Service:
         with self.explaining("restore"):
             await gather_all(node.kill() for node in self._nodes)
             await gather_all(asyncio.to_thread(restore) for restore in restorers)
-            await self._start()
+            await self.start()
 
 
 class _Copy:

@@ -9,6 +9,8 @@ from typing import Final
 
 NODE_PLACEHOLDERS: Final = ("host", "port", "node", "data", "config", "python")
 SERVICE_FIELDS: Final = ("host", "port", "user", "password", "addresses")
+REPLICATION_FIELDS: Final = ("primary", "replica")
+"""The URLs of the first and the second node of a system with several."""
 
 _NAME: Final = r"[A-Za-z_][\w.-]*"
 _PLACEHOLDER: Final = re.compile(rf"\{{(\{{{_NAME}\}})\}}|(?<!\$)\{{({_NAME})\}}")

@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
+from splitbrain.campaigns.sweep.applications.replicas import Replicas
 from splitbrain.campaigns.sweep.remarks import COUNTED, Remark
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Journal, NodeState, Observation
@@ -33,6 +34,18 @@ class SweptProcess(Protocol):
     async def observe(self) -> Observation: ...
     async def exit_code(self) -> int: ...
     async def log_tail(self, lines: int = 20) -> Sequence[str]: ...
+
+
+class SweptServer(Protocol):
+    """A database or a broker with one node. ``faults`` are the ways in which it can restart."""
+
+    faults: frozenset[str]
+
+    async def shut_down(self) -> None:
+        """Stop it cleanly, so that it saves all that it is configured to keep."""
+
+    async def start(self, *, loses_data: bool) -> None:
+        """Wait until it is ready. If it ``loses_data``, it has only what ``open`` has saved."""
 
 
 class StopPolicy(NamedTuple):
@@ -86,6 +99,8 @@ class SweptApplication(Protocol):
             This and the following attributes are available after ``open``.
         action_files: the arguments of ``FileChanges`` for an action's command, if its changes to
             files are calls. It then has its own data directory, as if it were the node ``client``.
+        servers: the services that can be restarted.
+        replicas: those of each service whose replication can be held.
         setups: the services whose setup runs in each attempt.
         volatile: the servers whose data a snapshot may not hold.
         has_snapshot: whether ``save_snapshot`` has succeeded.
@@ -103,6 +118,8 @@ class SweptApplication(Protocol):
     given_data: frozenset[str]
     links: Mapping[str, tuple[str, str]]
     action_files: Mapping[str, object] | None
+    servers: Mapping[str, SweptServer]
+    replicas: Mapping[str, Replicas]
     setups: frozenset[str]
     volatile: frozenset[str]
     has_snapshot: bool

@@ -11,6 +11,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Collection, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
@@ -21,12 +22,18 @@ from splitbrain.campaigns.sweep.applications.application import (
     LocalProgram,
     ProgramFiles,
     StopPolicy,
+    SweptServer,
     are_busy,
     late_timeout_remark,
     unrecorded_files_remark,
 )
 from splitbrain.campaigns.sweep.applications.compose_bypasses import ComposeBypasses
+from splitbrain.campaigns.sweep.applications.compose_servers import (
+    ComposeServer,
+    has_saved_data,
+)
 from splitbrain.campaigns.sweep.applications.probing import probe, with_descendants
+from splitbrain.campaigns.sweep.applications.replicas import Replicas
 from splitbrain.campaigns.sweep.applications.roles import SERVER, Roles, declared_roles
 from splitbrain.campaigns.sweep.applications.servers import ServerKind, at_port, login, suspect
 from splitbrain.campaigns.sweep.calls import CLIENT, FILES
@@ -79,6 +86,8 @@ class ComposeApplication:
 
     proxies: Proxies
     action_files: Mapping[str, object] | None = None
+    servers: Mapping[str, SweptServer] = {}
+    replicas: Mapping[str, Replicas] = {}
     given_data = frozenset[str]()
     limit_without_ptrace = ""
     untraced_limit = (
@@ -243,12 +252,30 @@ class ComposeApplication:
             self._nodes[node] for name, node in setup_links.items() if counts[name].connections
         }
         is_lasting = not any(map(self._is_volatile, used & roles.servers.keys()))
+        servers = [server for server in self._containers(roles.servers) if server.exists]
+        await gather_all(server.shut_down() for server in servers)
+        for name in roles.servers:
+            await self._expose_to_faults(name)
         if roles.is_setup_separable and is_lasting:
-            servers = self._containers(roles.servers)
-            await gather_all(server.shut_down() for server in servers)
             await gather_all([volumes.save(), *(server.keep_files() for server in servers)])
             self._starting = [*roles.servers, *roles.programs]
         await self._remove_containers()
+
+    async def _expose_to_faults(self, name: str) -> None:
+        """A server is restarted by default only if that cannot erase what it has acknowledged."""
+        kind, volumes = self._roles.servers[name], self._replica.volumes
+        container, *others = self._containers([name])
+        if others:
+            return
+        keeps_data = not kind.is_volatile or await has_saved_data(kind, container, volumes)
+        server = ComposeServer(
+            kind,
+            container,
+            volumes,
+            partial(self._await_ready, container.name),
+            keeps_data=keeps_data and not self._has_tmpfs(name),
+        )
+        self.servers = {**self.servers, _public(name): server}
 
     async def _try_roles(self) -> bool:
         """Start the setup, or else only the suspected servers. Return whether all are servers."""
@@ -281,10 +308,12 @@ class ComposeApplication:
         await gather_all(container.remove() for container in self._replica.containers.values())
 
     def _is_volatile(self, server: str) -> bool:
+        return self._roles.servers[server].is_volatile or self._has_tmpfs(server)
+
+    def _has_tmpfs(self, server: str) -> bool:
         template = self._replica.templates[server]
-        has_tmpfs = any(mount["Type"] == "tmpfs" for mount in template["Mounts"])
-        kind = self._roles.servers[server]
-        return kind.is_volatile or has_tmpfs or bool(template["HostConfig"].get("Tmpfs"))
+        has_mount = any(mount["Type"] == "tmpfs" for mount in template["Mounts"])
+        return has_mount or bool(template["HostConfig"].get("Tmpfs"))
 
     async def start(
         self,

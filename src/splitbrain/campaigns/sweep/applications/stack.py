@@ -21,11 +21,17 @@ from splitbrain.campaigns.sweep.applications.application import (
     LocalProgram,
     ProgramFiles,
     StopPolicy,
+    SweptServer,
     are_busy,
 )
 from splitbrain.campaigns.sweep.applications.bypasses import BypassFinder
 from splitbrain.campaigns.sweep.applications.destinations import NodePorts
 from splitbrain.campaigns.sweep.applications.directories import read_directory
+from splitbrain.campaigns.sweep.applications.replicas import Replicas
+from splitbrain.campaigns.sweep.applications.stack_servers import (
+    StackServer,
+    faults_of,
+)
 from splitbrain.campaigns.sweep.calls import CLIENT, FILES
 from splitbrain.campaigns.sweep.remarks import Remark
 from splitbrain.campaigns.sweep.settings import MORE_TIME, READY_S
@@ -62,6 +68,7 @@ from splitbrain.systems.stack.definition import (
 from splitbrain.systems.stack.running import RunningStack, Starter
 from splitbrain.systems.stack.saved_data import (
     clear_directory,
+    restarter_of,
     save_data,
     save_directory,
     was_restarted,
@@ -127,6 +134,8 @@ class StackApplication:
     proxies: Proxies
     ports: Collection[int]
     action_files: Mapping[str, object] | None = None
+    servers: Mapping[str, SweptServer] = {}
+    replicas: Mapping[str, Replicas] = {}
     volatile = frozenset[str]()
     limit_without_ptrace = (
         "changes to files were not observed, and got no faults; connections were still observed, "
@@ -246,6 +255,18 @@ class StackApplication:
                 raise
             self._server_problem = str(error).partition("\n")[0]
         self._restorers = await self._save_servers()
+        for name, restore in zip(self._servers, self._restorers, strict=True):
+            await self._expose_to_faults(name, restore)
+
+    async def _expose_to_faults(self, name: str, restore: _Restorer) -> None:
+        system, nodes = self._stack.services[name].system, self.services[name]
+        running, testbed = self._running.service(name)
+        if faults_of(system, len(nodes)):
+            start = await restarter_of(running, testbed)
+            server = StackServer(system, self.node(nodes[0]), start, restore)
+            self.servers = {**self.servers, name: server}
+        elif replicas := await Replicas.of(running, nodes, self._ready_s):
+            self.replicas = {**self.replicas, name: replicas}
 
     async def _start_servers(self) -> None:
         async with self._time_limit(ready_seconds_of(self._system, self.spec)):
@@ -383,6 +404,7 @@ class StackApplication:
             restorers = self._snapshot_restorers if from_snapshot else self._restorers
             await gather_all(restore() for restore in restorers)
         self._is_fresh = False
+        await gather_all(replicas.catch_up() for replicas in self.replicas.values())
         if self._action_data is not None:
             await self._action_data.reset()
         assert self._finder is not None
@@ -456,7 +478,8 @@ class StackApplication:
         urls = dict.fromkeys(self._servers, "")
         for server in self._servers:
             with contextlib.suppress(RequestError):  # no one URL stands for its nodes
-                urls[server] = self._reader_view.value(server)
+                name = self.replicas[server].primary if server in self.replicas else server
+                urls[server] = self._reader_view.value(name)
         return urls
 
     async def stop(self) -> None:

@@ -12,7 +12,9 @@ from splitbrain.campaigns.sweep.applications.application import (
     ProgramFiles,
     StopPolicy,
     SweptProcess,
+    SweptServer,
 )
+from splitbrain.campaigns.sweep.applications.replicas import Replicas
 from splitbrain.campaigns.sweep.calls import CLIENT
 from splitbrain.campaigns.sweep.remarks import Remark
 from splitbrain.contracts.spec import TestSpec
@@ -30,6 +32,8 @@ class StandaloneApplication:
     proxies: Proxies
     action_files: Mapping[str, object] | None = None
     programs: tuple[str, ...] = ()
+    servers: Mapping[str, SweptServer] = {}
+    replicas: Mapping[str, Replicas] = {}
     ports: Collection[int] = ()
     protected = passive = given_data = setups = volatile = frozenset[str]()
     has_snapshot = False

@@ -24,11 +24,16 @@ from splitbrain.campaigns.sweep.attempts.programs import GAP_S, POLL_S, Programs
 from splitbrain.campaigns.sweep.attempts.quiet import Quiet
 from splitbrain.campaigns.sweep.attempts.race import Race
 from splitbrain.campaigns.sweep.attempts.recovery import Recovery
+from splitbrain.campaigns.sweep.attempts.redelivery import Redeliveries
+from splitbrain.campaigns.sweep.attempts.repetition import ActionRepetition
+from splitbrain.campaigns.sweep.attempts.server_faults import ServerFaults
 from splitbrain.campaigns.sweep.attempts.startup import AttemptStartup
 from splitbrain.campaigns.sweep.calls import (
     CLIENT,
     FILES,
     NO_FAULTS,
+    SERVER_FAULTS,
+    WEBHOOK_REDELIVERY,
     AttemptSchedule,
     FaultStep,
     Observed,
@@ -203,18 +208,28 @@ class SweepAttempt:
             application, usual, self.traffic, self._on_exit, patience=patience
         )
         self._triggers = Triggers(
-            schedule.steps, application, self.traffic, habits.idle, stall_s=settings.stall_s
+            schedule.steps, application, self.traffic, habits.idle, settings
         )
         disks = None
         if self._disks is not None:
             disks = DiskFaults(self._disks, application, settings, self.programs, self.traffic)
+        servers = ServerFaults(
+            application,
+            settings,
+            self.programs,
+            self.traffic,
+            is_repetition=request.is_repetition,
+        )
         self.faults = AttemptFaults(
             schedule.steps,
             application,
             self.programs,
             self._triggers,
-            disks,
-            stall_s=settings.stall_s,
+            self.traffic,
+            settings,
+            disks=disks,
+            servers=servers,
+            redeliveries=Redeliveries(application, settings, self.programs, self.traffic),
             record=partial(self.record, NEMESIS, "info"),
         )
         recovery_s = settings.recovery_s * (PATIENCE if request.is_repetition else 1)
@@ -259,6 +274,7 @@ class SweepAttempt:
         self.failed_start: FailedStart | None = None
         self._supervisor: list[asyncio.Task[None]] = []
         self._race: Race | None = None
+        self._repetition: ActionRepetition | None = None
         self._misplaced: list[FaultStep] = []
         self._action_ended_s = 0.0
         self._lost = schedule.control.point if schedule.control else None
@@ -276,6 +292,17 @@ class SweepAttempt:
     def acknowledged(self) -> tuple[bool, ...]:
         """Whether each action has returned, in the order in which they ended."""
         return tuple(op.type == "ok" for op in self.ops if op.f == ACT and op.type != "invoke")
+
+    @property
+    def server_obstacle(self) -> str:
+        """How the test itself may keep a fault of a server from giving a result, or ""."""
+        if self.faults.servers.has_ended_own_connection:
+            return "the test needs its own connection; open one in each action and check"
+        if self._was_blocked and any(
+            step.fault in SERVER_FAULTS for step in self.faults.waiting
+        ):
+            return "the test keeps Python's global interpreter lock; act in a subprocess"
+        return ""
 
     def _choose_tracing(self) -> None:
         """Restarting the servers is worthwhile only for a test that fails without any fault."""
@@ -348,6 +375,20 @@ class SweepAttempt:
         self._supervisor.append(start_task(self._supervise()))
         if self._study and self.application.programs:
             await self._watch_idle_calls(self._study.idle_s)
+        await self._strike_before(0)
+
+    async def _strike_before(self, action: int) -> None:
+        """Inject a fault that precedes an action, and let the programs recover from any restart."""
+        if step := self.faults.step_before(action):
+            self.traffic.has_fault = True
+            await self.faults.strike_server(step)
+        if self.faults.servers.restarted:
+            await self._await_calm()
+            await self.faults.servers.await_listeners()
+
+    async def _await_calm(self) -> None:
+        while self.quiet.is_disturbed():  # noqa: ASYNC110 - exits can only be polled
+            await asyncio.sleep(POLL_S)
 
     async def _start_from_snapshot(self) -> None:
         """Save the snapshot if necessary. If it turns out to be useless, make a first start instead."""
@@ -446,6 +487,8 @@ class SweepAttempt:
     async def _collect_bypasses(self, phase: str) -> None:
         """Checks and fixtures may connect wherever they like, because their calls get no faults."""
         for bypass in await self.application.bypasses():
+            if bypass.caller in ("", CLIENT) and bypass.callee == self.faults.servers.restarted:
+                continue  # splitbrain has checked whether it is ready
             if bypass.caller != CLIENT or self.traffic.actions:
                 self.bypasses[phase].add(bypass)
 
@@ -459,7 +502,9 @@ class SweepAttempt:
         if held.side == "abandoned":
             self.passivity.observe_abandonment(call)
         elif held.side == "request" and self.ready_ns and caller not in self.programs.starting:
-            self.passivity.observe_request(call)
+            may_be_reconnecting = call.name.callee == self.faults.servers.restarted
+            if not may_be_reconnecting:
+                self.passivity.observe_request(call)
         self._triggers.compare(held, points)
         is_held = proxies.keep(held)
         if held.state == "held" and not is_held:
@@ -514,6 +559,7 @@ class SweepAttempt:
         """The triggers must be in place before any call counts."""
         traffic, proxies = self.traffic, self.application.proxies
         self._end_gap()
+        await self._strike_before(len(self.actions))
         if self._disks is not None and not traffic.is_armed:
             await self._disks.sync_all()  # the test's preparations are never lost
         if not traffic.is_armed:
@@ -528,6 +574,23 @@ class SweepAttempt:
         traffic.begin_action()
         self._update_triggers(may_act=True)
         await proxies.catch_up()
+        if self.faults.servers.restarted:
+            limit_s = self._request.patience * self.settings.recovery_s
+            self._repetition = ActionRepetition(self.application, traffic, self.faults, limit_s)
+
+    async def may_repeat_action(self, name: str, error: str) -> bool:
+        """Decide about an action that has failed. One that never works again fails the attempt."""
+        repetition = self._repetition
+        if repetition is None or self._race is not None:
+            return False
+        if await repetition.may_try_again():
+            return True
+        if repetition.is_exhausted:
+            value = {"name": name, "waited_s": repetition.waited_s}
+            text = f"{name} failed {repetition.tries} times in {repetition.waited_s:.0f} s: {error}"
+            self.record(0, "invoke", CHECK, {"name": name})
+            self.record(0, "fail", CHECK, value, text)
+        return False
 
     def _end_gap(self) -> None:
         if self._action_ended_s:
@@ -546,6 +609,7 @@ class SweepAttempt:
     async def end_action(self) -> None:
         """Wait until no fault is active, so that the test's next statement can reach the services."""
         traffic = self.traffic
+        await self._repeat_webhook()
         await self._collect_bypasses("test")
         if traffic.actions == 1:
             has_faults = bool(self.schedule.steps)
@@ -558,9 +622,16 @@ class SweepAttempt:
             calls_before = len(traffic.all_calls)
             await asyncio.sleep(self._study.pauses_s[action_index])
             self.paused_calls += traffic.all_calls[calls_before:]
-        while self.quiet.is_disturbed():  # noqa: ASYNC110 - exits can only be polled
-            await asyncio.sleep(POLL_S)
+        await self._await_calm()
         self._action_ended_s = time.monotonic()
+
+    async def _repeat_webhook(self) -> None:
+        """The repeated request belongs to the last action, so that it is not taken for a check's."""
+        has_webhook = any(step.fault == WEBHOOK_REDELIVERY for step in self.schedule.steps)
+        if has_webhook and len(self.actions) >= len(self._habits.actions):
+            await self.application.proxies.catch_up()
+            self.faults.redeliveries.is_last_action_over = True
+            await self._await_calm()
 
     async def _supervise(self) -> None:
         """Restart the programs that exit, until canceled."""
@@ -678,6 +749,8 @@ class SweepAttempt:
             )
         for step in (*self.faults.waiting, *self._misplaced):
             yield f"the fault {step.fault} found no call at {step.point}"
+        if self.faults.redeliveries.is_dormant:
+            yield "the test ended before the old message was to arrive again"
         order = self.schedule.order
         if not "".join(choice.chosen for choice in self.choices).startswith(order):
             yield f"the race did not follow the order {order}, because its calls vary"

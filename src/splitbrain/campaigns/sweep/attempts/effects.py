@@ -5,22 +5,33 @@ The proxy sees a reply even if the caller does not. The answer only explains a v
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from splitbrain.campaigns.sweep.calls import (
+    CLIENT,
     CRASHES,
     FAULT_SIDES,
     GRACEFUL_STOP,
+    REPLICA_LAG,
+    SHUTDOWNS,
+    SQLITE_BUSY,
     STORAGE_FAULTS,
     UNPARSED,
+    WEBHOOK_REDELIVERY,
     Observed,
 )
 from splitbrain.nemesis.triggers.call_points import BEFORE
 from splitbrain.results.call_effects import CallEffect
 from splitbrain.substrates.proxy.files import FILE
 
-_DELAYS: Final = ("late-request", "pause", "silent-partition")
+_FORWARDED: Final = (
+    "late-request",
+    "pause",
+    "silent-partition",
+    REPLICA_LAG,
+    WEBHOOK_REDELIVERY,
+)
 
 
 def effect_of(call: Observed, all_calls: Sequence[Observed]) -> CallEffect:
@@ -36,12 +47,24 @@ def effect_of(call: Observed, all_calls: Sequence[Observed]) -> CallEffect:
     return _file_effect(call) if call.is_file else _executed_effect(call, all_calls)
 
 
+def has_changed_nothing(calls: Sequence[Observed], programs: Collection[str]) -> bool:
+    """Whether these calls have certainly stored nothing, other than in the memory of a program."""
+    harmless = (CallEffect.FAILED, CallEffect.UNCHANGED, CallEffect.ROLLED_BACK)
+    for call in calls:
+        is_own_request = call.node == CLIENT and call.target in programs
+        if call.is_idle or is_own_request or not call.is_possible_write:
+            continue
+        if call.is_file or effect_of(call, calls) not in harmless:
+            return False
+    return True
+
+
 def _is_withheld(call: Observed) -> bool:
     if call.fault in CRASHES:
         return not call.outcome
-    if call.fault == GRACEFUL_STOP:
+    if call.fault in SHUTDOWNS:
         return call.is_withdrawn
-    is_forwarded = call.is_file or call.fault in _DELAYS
+    is_forwarded = call.fault in _FORWARDED or (call.is_file and call.fault != SQLITE_BUSY)
     return FAULT_SIDES.get(call.fault) == BEFORE and not is_forwarded
 
 

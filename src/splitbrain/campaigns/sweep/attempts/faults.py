@@ -1,10 +1,11 @@
-"""Injects the faults of one attempt, each at a call that the proxy holds."""
+"""Injects the faults of one attempt, at a call that the proxy holds or before an action."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from typing import Any, Final, Protocol
 
@@ -13,21 +14,33 @@ import msgspec
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
 from splitbrain.campaigns.sweep.attempts.disk_faults import DiskFaults, Prove
 from splitbrain.campaigns.sweep.attempts.programs import POLL_S, Programs
+from splitbrain.campaigns.sweep.attempts.redelivery import Redeliveries
+from splitbrain.campaigns.sweep.attempts.server_faults import ServerFaults
 from splitbrain.campaigns.sweep.calls import (
     CLIENT,
+    DATA_LOSS,
     DISK_FAULTS,
     GRACEFUL_STOP,
     PROCESS_FAULTS,
+    REDELIVERY,
+    REPLICA_LAG,
+    SERVER_FAULTS,
+    SERVER_RESTART,
+    SQLITE_BUSY,
     STORAGE_FAULTS,
+    WEBHOOK_REDELIVERY,
     FaultStep,
     Observed,
 )
+from splitbrain.campaigns.sweep.observing.traffic import AttemptTraffic
 from splitbrain.campaigns.sweep.observing.triggers import Triggers
+from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.contracts.fault import Proof
 from splitbrain.env.tasks import end_tasks
 from splitbrain.nemesis.triggers.call_actions import describe
 from splitbrain.nemesis.triggers.call_points import CallPoint
 from splitbrain.substrates.proxy import HeldCall
+from splitbrain.substrates.proxy.files import OUTLASTED
 
 _LATE_REPLY_S: Final = 0.3
 """How long the callee gets to execute a late request, before the fault counts as over."""
@@ -58,6 +71,7 @@ class AttemptFaults:
         struck: the steps that have been injected.
         healed_s: the monotonic time at which the latest fault ended.
         client: the test's current action, if it is a process.
+        limits: what a fault has left untested, as phrases for the verdict.
     """
 
     def __init__(
@@ -66,9 +80,12 @@ class AttemptFaults:
         application: SweptApplication,
         programs: Programs,
         triggers: Triggers,
-        disks: DiskFaults | None,
+        traffic: AttemptTraffic,
+        settings: SweepSettings,
         *,
-        stall_s: float,
+        disks: DiskFaults | None,
+        servers: ServerFaults,
+        redeliveries: Redeliveries,
         record: Record,
     ) -> None:
         self.waiting = list(steps)
@@ -78,14 +95,20 @@ class AttemptFaults:
         self._application = application
         self._programs = programs
         self._triggers = triggers
+        self._traffic = traffic
         self._disks = disks
-        self._stall_s = stall_s
+        self._settings = settings
+        self.servers = servers
+        self.redeliveries = redeliveries
+        self.limits = set[str]()
         self._record = record
         self._tasks: list[asyncio.Task[None]] = []
 
     @property
     def is_active(self) -> bool:
-        return not all(task.done() for task in self._tasks)
+        """A redelivery lets the test continue until it is due."""
+        running = sum(not task.done() for task in self._tasks)
+        return running > self.redeliveries.is_dormant
 
     def step_at(self, points: Collection[CallPoint]) -> FaultStep | None:
         """Return the step that waits for one of these points."""
@@ -93,11 +116,33 @@ class AttemptFaults:
 
     def strike(self, step: FaultStep, held: HeldCall, call: Observed) -> None:
         """Take over a call that is held, or on which the proxy has begun the step's action."""
+        call.fault = step.fault
+        injection = self._inject(self._take(step), step, held, call)
+        self._tasks.append(asyncio.create_task(injection))
+
+    def step_before(self, action: int) -> FaultStep | None:
+        """Return the step that precedes an action, or for 0 the test's preparations."""
+        steps = (step for step in self.waiting if step.is_between_actions)
+        return next((step for step in steps if step.point.occurrence == action), None)
+
+    async def strike_server(self, step: FaultStep) -> None:
+        """Inject a fault between actions, and wait for its end."""
+        service = step.point.name.callee
+        fault_id = self._take(step)
+
+        async def restart() -> None:
+            with self._recording(fault_id, step, service, service) as prove:
+                loses_data = step.fault == DATA_LOSS
+                await self.servers.restart(service, prove, loses_data=loses_data)
+
+        self._tasks.append(asyncio.create_task(restart()))
+        await self._tasks[-1]
+
+    def _take(self, step: FaultStep) -> str:
+        """Return the ID of a fault that begins."""
         self.waiting.remove(step)
         self.struck.append(step)
-        call.fault = step.fault
-        fault_id = f"f{len(self.struck)}"
-        self._tasks.append(asyncio.create_task(self._inject(fault_id, step, held, call)))
+        return f"f{len(self.struck)}"
 
     async def close(self) -> None:
         """End the faults that are still active, and raise the error of any that failed."""
@@ -106,14 +151,12 @@ class AttemptFaults:
             if not task.cancelled():
                 task.result()
 
-    async def _inject(
-        self, fault_id: str, step: FaultStep, held: HeldCall, call: Observed
-    ) -> None:
-        fault, proxies = step.fault, self._application.proxies
-        link = f"{call.name.caller}/{call.name.callee}"
-        is_for_callee = fault == "callee-kill" or (fault == "power" and call.node == CLIENT)
-        node = call.target if is_for_callee else call.node
-        target = node if fault in PROCESS_FAULTS | STORAGE_FAULTS else link
+    @contextlib.contextmanager
+    def _recording(
+        self, fault_id: str, step: FaultStep, target: str, node: str
+    ) -> Iterator[Prove]:
+        """Write the beginning of a fault, its proof and its end to the history."""
+        fault = step.fault
         value = {
             "id": fault_id,
             "fault": fault,
@@ -127,26 +170,80 @@ class AttemptFaults:
 
         self._record(f"start-{fault}", value)
         try:
-            if fault == "kill":
-                if held.side == "request" and call.is_possible_write:
-                    await self._let_continue(node, _HEAD_START_S)
-                await self._kill(node, prove, then=partial(proxies.drop, held))
-            elif fault == "callee-kill":
-                await self._let_continue(node, _REST_OF_REPLY_S)
-                await self._kill(node, prove, then=partial(proxies.release, held))
-            elif fault == GRACEFUL_STOP:
-                await self._stop_gracefully(held, call, prove)
-            elif fault in DISK_FAULTS:
-                await self._strike_disks(held, call, prove)
-            elif fault == "pause":
-                await self._pause(held, call.node, prove)
-            else:
-                await self._act(held, step, prove)
+            yield prove
         finally:
-            proxies.drop(held)  # ends an action that is still in progress
             self._record(f"stop-{fault}", value)
             self._record(f"stop-{fault}", {**value, "proof": []})
             self.healed_s = time.monotonic()
+
+    async def _inject(
+        self, fault_id: str, step: FaultStep, held: HeldCall, call: Observed
+    ) -> None:
+        fault = step.fault
+        is_for_callee = fault == "callee-kill" or (fault == "power" and call.node == CLIENT)
+        node = call.target if is_for_callee else call.node
+        target = f"{call.name.caller}/{call.name.callee}"
+        if fault in SERVER_FAULTS:
+            target = node = call.name.callee
+        elif fault in PROCESS_FAULTS | STORAGE_FAULTS:
+            target = node
+        with self._recording(fault_id, step, target, node) as prove:
+            try:
+                await self._strike_call(step, held, call, node, prove)
+            finally:
+                self._application.proxies.drop(held)  # ends an action that is still in progress
+
+    async def _strike_call(
+        self, step: FaultStep, held: HeldCall, call: Observed, node: str, prove: Prove
+    ) -> None:
+        fault, proxies = step.fault, self._application.proxies
+        drop, release = partial(proxies.drop, held), partial(proxies.release, held)
+        if fault == "kill":
+            if held.side == "request" and call.is_possible_write:
+                await self._let_continue(node, _HEAD_START_S)
+            await self._kill(node, prove, then=drop)
+        elif fault == "callee-kill":
+            await self._let_continue(node, _REST_OF_REPLY_S)
+            await self._kill(node, prove, then=release)
+        elif fault == GRACEFUL_STOP:
+            await self._stop_gracefully(held, call, prove)
+        elif fault in DISK_FAULTS:
+            await self._strike_disks(held, call, prove)
+        elif fault == "pause":
+            await self._pause(held, node, prove)
+        elif fault == SERVER_RESTART:
+            call.is_withdrawn = held.side == "request"
+            await self.servers.restart(node, prove, loses_data=False, then=drop)
+        elif fault == REPLICA_LAG:
+            await self.servers.lag(node, prove, then=release)
+        elif fault in (SQLITE_BUSY, REDELIVERY, WEBHOOK_REDELIVERY):
+            if held.state != "struck":
+                proxies.act(held, self._triggers.action(step))
+            await self._follow_up(call, prove)
+        else:
+            await self._act(held, step, prove)
+
+    async def _follow_up(self, call: Observed, prove: Prove) -> None:
+        """Complete a fault that the proxy has only begun."""
+        if call.fault == SQLITE_BUSY:
+            await self._await_unlock(call, prove)
+        elif call.fault == WEBHOOK_REDELIVERY:
+            await self.redeliveries.resend(call, prove)
+        elif not await self.redeliveries.requeue(call, prove):
+            self.limits.add(f"redelivery to {call.name.caller}, which took no message again")
+
+    async def _await_unlock(self, call: Observed, prove: Prove) -> None:
+        """The commit ends when the tracer has released the lock, or the program has exited."""
+        began_s = time.monotonic()
+        while call in self._traffic.pending.values():  # noqa: ASYNC110
+            await asyncio.sleep(POLL_S)
+        seconds = time.monotonic() - began_s
+        prove(call.outcome == "error", f"the database was locked for {seconds:.1f} s")
+        if call.status == OUTLASTED:
+            self.limits.add(
+                f"SQLite's busy error in {call.name.caller}, which waited for the lock for more "
+                f"than {self._settings.longest_lock_s:g} s (recovery_s)"
+            )
 
     async def _strike_disks(self, held: HeldCall, call: Observed, prove: Prove) -> None:
         disks, proxies = self._disks, self._application.proxies
@@ -219,7 +316,7 @@ class AttemptFaults:
             if name != CLIENT:
                 is_stopped = (await self._application.node(name).observe()).process == "stopped"
             prove(bool(is_stopped), f"process {'stopped' if is_stopped else 'not stopped'}")
-            await asyncio.sleep(self._stall_s)
+            await asyncio.sleep(self._settings.stall_s)
         finally:
             await process.resume()
         self._application.proxies.release(held)

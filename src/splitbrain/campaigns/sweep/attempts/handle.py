@@ -137,6 +137,7 @@ class Sweep:
 
         After a fault, an exception only makes ``ok`` false, which means that the outcome is unknown.
         Without a fault, the exception is raised. The method returns when no fault is active.
+        After a server's restart, an action that has failed without any effect is repeated.
         """
         __tracebackhide__ = True
         _require_functions("act", action)
@@ -211,6 +212,7 @@ class Sweep:
             with attempt.action_traffic.waiting():
                 self._loop.run(attempt.quiet.await_quiet(wait))
             outcome = _call(partial(self._try, check))
+            wait.has_raised = outcome.error is not None and not is_assertion(outcome.error)
             if self._loop.run(attempt.quiet.is_decided(wait, has_passed=outcome.ok)):
                 break
         value = {"name": name, "waited_s": attempt.quiet.waited_s(wait)}
@@ -250,7 +252,7 @@ class Sweep:
         __tracebackhide__ = True
         control, number = self._attempt.schedule.control, len(self._attempt.actions)
         if control is None or usual is None:
-            return _call(action)
+            return self._call_until_recovered(action)
         usual = _ReplayedOutcome(usual, self._note_replayed_value)
         if control == Control("skip", number):
             return usual
@@ -258,6 +260,18 @@ class Sweep:
         if control == Control("repeat", number):
             _call(action)
         return usual if control.kind == "lose" and not outcome.ok else outcome
+
+    def _call_until_recovered(self, action: Callable[[], Any]) -> Outcome:
+        __tracebackhide__ = True
+        name = _name_of(action, "the action")
+        outcome = _call(action)
+        while outcome.error is not None and self._attempt.faults.servers.restarted:
+            if not self._loop.run(
+                self._attempt.may_repeat_action(name, _describe(outcome.error))
+            ):
+                break
+            outcome = _call(action)
+        return outcome
 
     @property
     def _has_unready_program(self) -> bool:

@@ -36,10 +36,12 @@ class PendingCheck:
     Attributes:
         began_s: the monotonic time at which it began.
         tried_s: when the latest try began.
+        has_raised: whether that try ended with an exception other than an assertion.
     """
 
     began_s: float
     tried_s: float = 0.0
+    has_raised: bool = False
 
 
 class Quiet:
@@ -108,6 +110,8 @@ class Quiet:
         """Return when the calls of the faults that should precede this check are expected, if any."""
         times_s = []
         for step in self._faults.waiting:
+            if step.is_between_actions:
+                continue
             call = self._recorded.get(step.point)
             if call is None:
                 times_s.append(0.0)
@@ -174,7 +178,8 @@ class Quiet:
         if self.is_disturbed():
             return False
         if not has_passed:
-            deadline_s = self._settings.recovery_s * self._patience
+            is_disconnected = wait.has_raised and self._faults.servers.has_ended_own_connection
+            deadline_s = self._settings.recovery_s * (1 if is_disconnected else self._patience)
             return wait.tried_s > self._calm_since(wait) + deadline_s
         was_active_during_try = self._traffic.active_s > wait.tried_s
         if was_active_during_try or self._quiet_in(wait) > 0:

@@ -45,7 +45,7 @@ def store_attempt(
     events = [_event(call, attempt.traffic.all_calls) for call in calls]
     result = AttemptChecker().check(history, {}, Budget())
     sentence, evidence = attempt_text(result, history, events)
-    details = attempt_details(evidence, events)
+    details = attempt_details(evidence, history, events)
     stored = with_fields(result, sentence=sentence, details=details)
     schedule = tuple(_scheduled(attempt.schedule.steps))
     spec = msgspec.structs.replace(

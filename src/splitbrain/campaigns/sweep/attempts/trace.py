@@ -27,6 +27,7 @@ class AttemptTrace:
         prelude: the calls between the startup and the first action.
         passive_calls: the calls that passive services have made by themselves.
         killed: the programs that its faults have killed.
+        limits: what its faults have left untested.
         test_s: the time from the end of the startup to the end of the attempt.
         has_swallowed_assertion: whether an assertion has failed inside an action.
         outcome: what it has done to the state, if that was read.
@@ -49,6 +50,8 @@ class AttemptTrace:
     is_settled: bool
     outcome: AttemptOutcome | None = None
     check: CheckResult = "passed"
+    limits: Collection[str] = ()
+    server_obstacle: str = ""
 
     @classmethod
     def of(cls, attempt: SweepAttempt, finished: Finished) -> AttemptTrace:
@@ -69,6 +72,8 @@ class AttemptTrace:
             is_settled=attempt.quiet.is_settled,
             outcome=_outcome_of(attempt, finished),
             check=_check_result(attempt),
+            limits=attempt.faults.limits,
+            server_obstacle=attempt.server_obstacle,
         )
 
     @property
@@ -87,12 +92,14 @@ class AttemptTrace:
 def _outcome_of(attempt: SweepAttempt, finished: Finished) -> AttemptOutcome | None:
     if attempt.observer.change is None:
         return None
+    has_exit = any(op.f == EXITED for op in attempt.ops)
     return AttemptOutcome(
         finished=finished,
         acknowledged=attempt.acknowledged,
         change=attempt.observer.change,
         idle=attempt.observer.idle,
-        has_restart=bool(attempt.programs.killed) or any(op.f == EXITED for op in attempt.ops),
+        has_restart=has_exit
+        or bool(attempt.programs.killed or attempt.faults.servers.restarted),
         is_serial=all(choice.previous in ("", choice.chosen) for choice in attempt.choices),
         outputs=attempt.observer.outputs,
     )

@@ -19,6 +19,7 @@ from splitbrain.campaigns.sweep.calls import (
     CLIENT,
     FAULT_SIDES,
     FILES,
+    REDELIVERY,
     UNPARSED,
     AttemptSchedule,
     Observed,
@@ -69,6 +70,7 @@ class Habits:
         later_start: a start from the snapshot.
         failed_preparations: the test's calls that fail before its first action.
         storing: the unprotected programs that keep data in files.
+        listeners: the programs that wait for a server's messages, each with that server.
         writes: the calls of the test that have, or may have, an effect.
         lookup: the SQL servers' catalogs, once the first attempt has looked them up.
         random_names: the signatures whose words have varied between attempts.
@@ -89,6 +91,7 @@ class Habits:
     snapshot: SnapshotPolicy = field(default_factory=SnapshotPolicy)
     failed_preparations: set[Name] = field(default_factory=set)
     storing: frozenset[str] = frozenset()
+    listeners: set[tuple[str, str]] = field(default_factory=set)
     writes: list[Observed] = field(default_factory=list)
     lookup: CatalogLookup | None = None
     random_names: RandomNames = NO_RANDOM_NAMES
@@ -209,6 +212,7 @@ class AttemptTraffic:
             may_write=held.may_write,
             has_reply=held.has_reply,
             errors=held.errors,
+            is_repeatable=held.is_repeatable,
             request_digests=held.request_digests,
             details=held.details,
             sent_ns=held.time_ns - self._began_ns,
@@ -401,4 +405,5 @@ def _is_confirmed(call: Observed) -> bool:
     is_reply_lost = FAULT_SIDES.get(call.fault) == AFTER
     if is_reply_lost or call.outcome == "error":
         return False
-    return call.after is not None or not (call.has_reply or call.fault)
+    is_disturbed = call.fault not in ("", REDELIVERY)
+    return call.after is not None or not (call.has_reply or is_disturbed)

@@ -12,12 +12,23 @@ from collections.abc import Collection, Sequence
 from typing import Final
 
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
-from splitbrain.campaigns.sweep.calls import PROCESS_FAULTS, STORAGE_FAULTS, FaultStep
+from splitbrain.campaigns.sweep.calls import (
+    PROCESS_FAULTS,
+    REDELIVERY,
+    SERVER_FAULTS,
+    SQLITE_BUSY,
+    STORAGE_FAULTS,
+    WEBHOOK_REDELIVERY,
+    FaultStep,
+)
 from splitbrain.campaigns.sweep.observing.idle import IdleCalls
 from splitbrain.campaigns.sweep.observing.traffic import AttemptTraffic
+from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.nemesis.triggers.call_actions import action_of
 from splitbrain.nemesis.triggers.call_points import PROXY_SIDES, CallPoint
 from splitbrain.substrates.proxy import Action, HeldCall, Trigger
+from splitbrain.substrates.proxy.files import BUSY
+from splitbrain.substrates.proxy.protocols.base import LOST_ACK
 
 _RACE_ID: Final = 0
 _LOSS_ID: Final = -1
@@ -32,14 +43,13 @@ class Triggers:
         application: SweptApplication,
         traffic: AttemptTraffic,
         idle: IdleCalls,
-        *,
-        stall_s: float,
+        settings: SweepSettings,
     ) -> None:
         self._steps = dict(enumerate(steps, 1))
         self._application = application
         self._traffic = traffic
         self._idle = idle
-        self._stall_s = stall_s
+        self._settings = settings
         self._uncounted = Counter[int]()
 
     def update(
@@ -57,7 +67,7 @@ class Triggers:
         triggers = [
             self._trigger(trigger_id, step, may_act=may_act and not is_racing)
             for trigger_id, step in self._steps.items()
-            if step in steps
+            if step in steps and not step.is_between_actions
         ]
         if is_racing:
             triggers.append(Trigger(id=_RACE_ID, links=frozenset(self._application.links)))
@@ -85,12 +95,20 @@ class Triggers:
 
     def action(self, step: FaultStep) -> Action:
         """Return the action of a fault that affects no process."""
-        name = step.point.name
-        return action_of(step.fault, self._stall_s, self.links(name.caller, name.callee))
+        name, stall_s = step.point.name, self._settings.stall_s
+        if step.fault == WEBHOOK_REDELIVERY:
+            return Action(ending="copy")
+        if step.fault == REDELIVERY:
+            return Action(ending="error", error=LOST_ACK)
+        if step.fault == SQLITE_BUSY:
+            return Action(
+                ending="error", error=f"{BUSY} {stall_s} {self._settings.longest_lock_s}"
+            )
+        return action_of(step.fault, stall_s, self.links(name.caller, name.callee))
 
     def _trigger(self, trigger_id: int, step: FaultStep, *, may_act: bool) -> Trigger:
         point = step.point
-        is_network_fault = step.fault not in PROCESS_FAULTS | STORAGE_FAULTS
+        is_network_fault = step.fault not in PROCESS_FAULTS | STORAGE_FAULTS | SERVER_FAULTS
         return Trigger(
             id=trigger_id,
             links=frozenset(self.links(point.name.caller, point.name.callee)),
@@ -103,6 +121,7 @@ class Triggers:
             ),
             first=point.occurrence + self._uncounted[trigger_id],
             action=self.action(step) if may_act and is_network_fault else None,
+            is_at_lock=step.fault == SQLITE_BUSY,
         )
 
     def links(self, caller: str, callee: str) -> tuple[str, ...]:

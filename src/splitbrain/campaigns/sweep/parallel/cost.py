@@ -12,6 +12,10 @@ from splitbrain.campaigns.sweep.attempts.attempt import SweepAttempt
 from splitbrain.campaigns.sweep.calls import (
     CLIENT,
     GRACEFUL_STOP,
+    REDELIVERY,
+    REPLICA_LAG,
+    RESTARTS,
+    SQLITE_BUSY,
     UNPARSED,
     AttemptSchedule,
     FaultStep,
@@ -32,6 +36,8 @@ _STALLS: Final = (
     "pause",
     "partition",
     "silent-partition",
+    REPLICA_LAG,
+    SQLITE_BUSY,
     "disk-full",
     "disk-error",
 )
@@ -111,8 +117,10 @@ class Meter:
     def _fault_s(self, step: FaultStep) -> float:
         seconds = self._settings.stall_s if step.fault in _STALLS else 0.0
         kills_caller = step.fault == "kill" and step.point.name.caller != CLIENT
-        if kills_caller or step.fault in ("callee-kill", "power", GRACEFUL_STOP):
+        if kills_caller or step.fault in ("callee-kill", "power", GRACEFUL_STOP, REDELIVERY):
             seconds += self.phases.start
+        if step.fault in RESTARTS:
+            seconds += self._settings.recovery_s
         if step.point.is_startup:
             seconds += self._settings.recovery_s + self.first_start_s
         return seconds
@@ -230,7 +238,7 @@ class Estimate:
         }
         by_link = defaultdict(set)
         for schedule in schedules:
-            if schedule.is_startup:
+            if schedule.is_startup or any(step.is_between_actions for step in schedule.steps):
                 continue
             links = {
                 (step.point.name.caller, step.point.name.callee) for step in schedule.steps

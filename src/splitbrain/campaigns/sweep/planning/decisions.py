@@ -17,13 +17,19 @@ from typing import Final
 import msgspec
 
 from splitbrain.campaigns.sweep.calls import CLIENT, UNPARSED, Observed
+from splitbrain.campaigns.sweep.planning.depths import EARLY_OCCURRENCES
 from splitbrain.campaigns.sweep.planning.ledger import CallEntry
 from splitbrain.campaigns.sweep.planning.treatments import CallOrigin, Treatment
 from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE
-from splitbrain.substrates.proxy.files import LOG_FILE, MAPPED_FILE, OUTSIDE_FILE, SQLITE_STEP
+from splitbrain.substrates.proxy.files import (
+    BUSY,
+    LOG_FILE,
+    MAPPED_FILE,
+    OUTSIDE_FILE,
+    SQLITE_STEP,
+)
+from splitbrain.substrates.proxy.protocols.base import LOST_ACK
 
-EARLY_OCCURRENCES: Final = 2
-"""Later occurrences of a call count as repetitions."""
 _WITHOUT_SPACE: Final = ("sync", "delete", "truncate")
 _NOTICES: Final = {
     LOG_FILE: Treatment.LOG,
@@ -122,19 +128,44 @@ def kill_sides(call: Observed, *, is_caller_one_way: bool, equals_next_kill: boo
 
 
 def graceful_stop_sides(call: Observed) -> list[str]:
-    """A program is stopped once at each kind of call. The test's own commands are not deployed.
-
-    Only its reply distinguishes the poll that delivers a job, so a poll is struck at that.
-    """
+    """The test's own commands are not deployed."""
     if (
         call.name.caller == CLIENT
         or call.protocol == SQLITE_STEP
         or leaves_files_unchanged(call)
     ):
         return []
+    return shutdown_sides(call)
+
+
+def shutdown_sides(call: Observed) -> list[str]:
+    """A program or a server is shut down once at each kind of call.
+
+    Only its reply distinguishes the poll that delivers a job, so a poll is struck at that.
+    """
     is_poll = call.is_poll or call.before is None
     point = call.after if is_poll and call.after else call.before
     return [point.side] if point and point.occurrence == 1 else []
+
+
+def can_lag_behind(call: Observed, primaries: Collection[str]) -> bool:
+    return call.target in primaries and call.is_possible_write and not call.is_idle
+
+
+def can_be_locked_out(call: Observed) -> bool:
+    """Nothing shows at its lock whether a transaction is idle, so only the test's are chosen."""
+    return BUSY in call.errors and not call.is_idle
+
+
+def can_be_redelivered(ack: Observed, *, is_followed: bool) -> bool:
+    """Without a later message, a kill before the acknowledgment has the same effect."""
+    return LOST_ACK in ack.errors and ack.has_effect and is_followed
+
+
+def can_be_repeated(request: Observed, *, is_followed: bool, includes_last: bool) -> bool:
+    """A webhook is a request of the test. Without a check, a double submission repeats the last."""
+    is_webhook = request.node == CLIENT and request.is_repeatable and request.has_effect
+    return is_webhook and (is_followed or includes_last)
 
 
 def can_fail_with(call: Observed, error: str) -> bool:

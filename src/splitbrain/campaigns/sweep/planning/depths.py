@@ -1,7 +1,7 @@
 """Assigns each attempt to a depth. It does no I/O.
 
 writes   the most damaging faults at each call of the test that may write, the loss of each
-         notification, and each order of a race with one preemption
+         notification, restarts between actions, and each order of a race with one preemption
 calls    every fault at every call of the test, and the other orders
 full     also second faults, and faults during the startup and within SQLite's commits
 """
@@ -14,7 +14,12 @@ from typing import Final
 from splitbrain.campaigns.sweep.calls import (
     DISK_FAULTS,
     GRACEFUL_STOP,
+    REDELIVERY,
+    REPLICA_LAG,
+    SERVER_RESTART,
+    SQLITE_BUSY,
     UNPARSED,
+    WEBHOOK_REDELIVERY,
     FaultStep,
     Observed,
 )
@@ -24,7 +29,10 @@ from splitbrain.substrates.proxy.files import SQLITE_STEP
 WRITES, CALLS, FULL = range(3)
 """Positions in ``results.sweeps.DEPTHS``."""
 
+EARLY_OCCURRENCES: Final = 2
+"""Later occurrences of a call count as repetitions."""
 _DAMAGING: Final = ("lost-reply", "kill", "callee-kill", "error-reply", "dropped-request")
+_AT_EARLY_CALLS: Final = (REPLICA_LAG, SQLITE_BUSY, REDELIVERY, WEBHOOK_REDELIVERY)
 _SUBSTITUTES: Final = 2
 """How many other faults a write gets at the first depth, if no damaging one has been chosen."""
 
@@ -46,6 +54,10 @@ def depths_of(
         shallow += [step for step in steps if step.fault == "rejected-request"]
         if not call.is_idle:
             shallow += [step for step in steps if step.fault == GRACEFUL_STOP]
+    if call.point.occurrence <= EARLY_OCCURRENCES:
+        shallow += [step for step in steps if step.fault in _AT_EARLY_CALLS]
+    if call.protocol == "amqp" and call.name.signature.startswith("deliver "):
+        shallow += [step for step in steps if step.fault == SERVER_RESTART]  # is it persistent?
     if _is_notification(call):
         shallow += [step for step in steps if step.fault == "lost-reply"]
     shallow += [step for step in steps if step.fault == "kill" and step.point in early_kills]

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from splitbrain.campaigns.sweep.calls import AttemptSchedule, FaultStep
 from splitbrain.checkers.runs.attempts import DURING_STARTUP
 from splitbrain.nemesis.triggers.call_points import BEFORE
-from splitbrain.results.attempts import failed_start_text, faults_text
+from splitbrain.results.attempts import failed_start_text, faults_text, when_text
 from splitbrain.results.sweeps import Lead
 
 
@@ -79,6 +79,8 @@ def faults_cause(steps: Sequence[FaultStep]) -> str:
 
 def _fault_text(step: FaultStep) -> str:
     point, name = step.point, step.point.name
+    if step.is_between_actions:
+        return f"{faults_text([step.fault])} of {name.callee} {when_text(point.occurrence)}"
     where = "at"
     if step.fault in ("kill", "power"):
         where = "preceding" if point.side == BEFORE else "following"

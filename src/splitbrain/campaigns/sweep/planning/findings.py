@@ -46,7 +46,9 @@ class SweepFindings:
         missing: describes the usual writes that the attempt ``shown`` has not made.
         remarks: further lines of the verdict.
         killable: the programs that are not protected. Faults have killed those in ``killed``.
-        servers: the number of nodes of each service that is not a program.
+        spared: why a fault does not strike a server, by the names of both.
+        limits: what the faults have left untested, as phrases.
+        has_disks: whether the application can get disk faults.
         has_active_programs: whether any program is not declared passive.
         unrepeated: how many faults were dropped, because their call varies and did not recur.
         unsettled: in how many attempts the application never became quiet.
@@ -83,8 +85,10 @@ class SweepFindings:
     has_race: bool = False
     killable: set[str] = field(default_factory=set)
     killed: set[str] = field(default_factory=set)
-    servers: dict[str, int] = field(default_factory=dict)
+    spared: dict[tuple[str, str], str] = field(default_factory=dict)
+    limits: set[str] = field(default_factory=set)
     has_programs: bool = False
+    has_disks: bool = False
     has_active_programs: bool = False
     uses_snapshot: bool = False
     is_single: bool = False

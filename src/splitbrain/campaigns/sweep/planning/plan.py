@@ -4,6 +4,7 @@ The attempts are ordered by their depth (see ``depths``), and within it as follo
 
 1. Lose the reply to each write, and kill its caller on both sides of it. Preempt each race once.
 2. Drop each request, answer each write with an error, and stop its caller gracefully.
+   Restart the servers between actions, hold replicas and locks, and deliver old messages again.
 3. Add a further fault at the new kinds of writes that a fault causes, which are in recovery code.
 4. Delay or partition the calls that the application retries or polls with. Preempt races more often.
 5. Kill or partition each program at the calls of its startup.
@@ -19,7 +20,7 @@ the calls that get faults, and the ``ledger`` accounts for the others.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from enum import IntEnum
 from typing import Final, NamedTuple
 
@@ -29,7 +30,14 @@ from splitbrain.campaigns.sweep.calls import (
     FAULT_SIDES,
     GRACEFUL_STOP,
     PROCESS_FAULTS,
+    REDELIVERY,
+    REPLICA_LAG,
+    RESTARTS,
+    SERVER_FAULTS,
+    SERVER_RESTART,
+    SQLITE_BUSY,
     UNPARSED,
+    WEBHOOK_REDELIVERY,
     AttemptSchedule,
     FaultStep,
     Observed,
@@ -67,6 +75,8 @@ _STARTUP_RANKS: Final = {
 }
 """The faults for a call during a startup that may write. Any other gets only the partition."""
 _UNAVAILABLE: Final = ("error-reply", "rejected-request")
+_AT_FILES: Final = ("kill", GRACEFUL_STOP, SQLITE_BUSY, *DISK_FAULTS)
+_WITHOUT_SECOND_FAULTS: Final = SERVER_FAULTS | {SQLITE_BUSY, REDELIVERY, WEBHOOK_REDELIVERY}
 _SAMPLE_FAULTS: Final = ("lost-reply", "dropped-request")
 
 
@@ -93,8 +103,10 @@ def _rank(fault: str, call: Observed) -> int:
         return _STARTUP_RANKS[fault] if call.after and not call.is_idle else _READS
     if call.is_idle:
         return _OTHER_WRITES if call.is_in_action and call.writes else _IDLE
-    if occurrence > decisions.EARLY_OCCURRENCES:
+    if occurrence > depths.EARLY_OCCURRENCES:
         return _REPETITIONS
+    if fault in _WITHOUT_SECOND_FAULTS - RESTARTS:
+        return _DROPS
     if call.name.caller == CLIENT and call.protocol == "http" and not is_after:
         return _READS  # the application sees no request, or an ordinary one
     if fault == "dropped-request" or (
@@ -150,6 +162,9 @@ class SweepPlan:
         ledger: the calls that the sweep has seen.
         depth: the greatest depth whose attempts are to be made. The plan's length counts only those.
         storing: the unprotected programs that keep data in files.
+        servers: the ways in which each server may restart.
+        primaries: the nodes whose replicas can lag.
+        repeats_last_request: whether the test's last request also counts as a webhook.
         has_more_orders: whether a race has orders beyond the limit on preemptions.
         growth: what has been added up to ``depth``, since ``announce``.
     """
@@ -163,6 +178,9 @@ class SweepPlan:
         self.ledger = CallLedger()
         self.depth = DEPTHS.index(settings.depth)
         self.storing = frozenset[str]()
+        self.servers: dict[str, Collection[str]] = {}
+        self.primaries: Collection[str] = ()
+        self.repeats_last_request = True
         self.has_more_orders = False
         self.growth = PlanGrowth()
         self._skipped: dict[CallPoint, Treatment] = {}
@@ -177,6 +195,9 @@ class SweepPlan:
         self._one_way_callers: set[str] = set()
         self._early_kills: set[CallPoint] = set()
         self._redundant_kills: set[CallPoint] = set()
+        self._followed: set[CallPoint] = set()
+        self._between_actions: set[str] = set()
+        """The faults that could strike between actions, whether or not they have been chosen."""
         self._partitioned: set[tuple[str, str]] = set()
         self._positions: dict[AttemptSchedule, Position] = {}
         """Every schedule that has been planned."""
@@ -238,7 +259,10 @@ class SweepPlan:
 
     def deepen_if_empty(self) -> None:
         """A test that only reads has no attempts at the first depth, and would pass without a fault."""
-        if self.depth == depths.WRITES and not len(self):
+        steps = (step for schedule in self._queues[depths.WRITES] for step in schedule.steps)
+        if self.depth == depths.WRITES and len(self) == sum(
+            s.is_between_actions for s in steps
+        ):
             self.depth = depths.CALLS
 
     def describe(self, step: FaultStep) -> PlannedFault:
@@ -252,6 +276,7 @@ class SweepPlan:
         for recording in recordings:
             self._early_kills |= depths.points_around_one_way_writes(recording)
         self._redundant_kills |= file_kills.redundant_kills(recordings)
+        self._followed = _followed_messages(recordings[-1])
         for entry in select_calls(recordings, self._settings.occurrences):
             self._add_entry(entry)
         self._recorded_names |= {call.name for call in calls}
@@ -263,6 +288,30 @@ class SweepPlan:
             for name, fingerprints in first.items()
             if all(other.get(name) == fingerprints for other in others)
         }
+
+    def add_steps(self, steps: Iterable[FaultStep]) -> None:
+        """Plan faults between actions."""
+        for step in steps:
+            self._between_actions.add(step.fault)
+            if step.fault in self._settings.faults:
+                is_early = step.point.occurrence <= self._settings.occurrences
+                depth = depths.WRITES if is_early else depths.CALLS
+                self._push(AttemptSchedule((step,)), Position(depth, _DROPS, 0))
+
+    def withdraw_at_server(self, given_up: FaultStep) -> None:
+        """Withdraw the attempts with the same fault at the same server."""
+        kind = given_up.fault, given_up.point.name.callee
+        for schedule in self.remaining:
+            if any((step.fault, step.point.name.callee) == kind for step in schedule.steps):
+                self._remove(schedule)
+
+    def applicable_faults(self) -> set[str]:
+        """Return the faults that could strike the test, whether or not they have been chosen."""
+        faults = set(self._between_actions)
+        for entry in self.ledger.entries:
+            if entry.treatment.gets_faults or entry.treatment is Treatment.NO_FAULT:
+                faults.update(step.fault for step in self._steps(entry, FAULT_SIDES))
+        return faults
 
     def add_first_calls(self, calls: Sequence[Observed]) -> None:
         """Plan faults at the writes that the recordings have missed, perhaps by ending too early."""
@@ -399,7 +448,7 @@ class SweepPlan:
         self, schedule: AttemptSchedule, calls: Sequence[Observed], *, is_parallel: bool = False
     ) -> None:
         """Plan the attempts that the application's reaction to a schedule suggests."""
-        if not schedule.steps:
+        if not schedule.steps or schedule.steps[-1].fault in _WITHOUT_SECOND_FAULTS:
             return
         known_entries = len(self.ledger.entries)
         struck = (position for position, call in enumerate(calls) if call.fault)
@@ -559,11 +608,12 @@ class SweepPlan:
             position = Position(depth, _rank(step.fault, call), tie, call.is_idle)
             self._push(AttemptSchedule((step,), entry.order), position)
 
-    def _steps(self, entry: CallEntry) -> list[FaultStep]:
+    def _steps(self, entry: CallEntry, faults: Iterable[str] = ()) -> list[FaultStep]:
         points = entry.points
         steps = [
             FaultStep(fault, points[side])
-            for fault in self._faults_for(entry.call)
+            for fault in faults or self._settings.faults
+            if self._applies(fault, entry.call)
             for side in self._sides(fault, entry)
             if side in points
         ]
@@ -583,6 +633,8 @@ class SweepPlan:
             )
         if fault == GRACEFUL_STOP:
             return decisions.graceful_stop_sides(entry.call)
+        if fault == SERVER_RESTART:
+            return decisions.shutdown_sides(entry.call)
         if fault != "kill":
             return [FAULT_SIDES[fault]]
         call = entry.call
@@ -592,24 +644,47 @@ class SweepPlan:
             equals_next_kill=call.after in self._redundant_kills,
         )
 
-    def _faults_for(self, call: Observed) -> Iterator[str]:
-        writes_in_startup = (call.writes or call.may_write) and not call.is_idle
-        for fault in self._settings.faults:
-            if call.is_file and fault not in ("kill", GRACEFUL_STOP, *DISK_FAULTS):
-                continue
-            if fault in ERROR_FAULTS and not decisions.can_fail_with(
-                call, ERROR_FAULTS[fault].name
-            ):
-                continue
-            if fault == "callee-kill" and not decisions.is_acknowledgment(call, self.storing):
-                continue
-            if fault in PROCESS_FAULTS and call.name.caller in self._unkillable:
-                continue
-            is_for_startup = fault == "partition" or (
-                writes_in_startup and fault in _STARTUP_RANKS
+    def _applies(self, fault: str, call: Observed) -> bool:
+        if call.is_file and fault not in _AT_FILES:
+            return False
+        if call.is_startup and fault != "partition":
+            writes_in_startup = (call.writes or call.may_write) and not call.is_idle
+            if not (writes_in_startup and fault in _STARTUP_RANKS):
+                return False
+        if fault in ERROR_FAULTS:
+            return decisions.can_fail_with(call, ERROR_FAULTS[fault].name)
+        if fault == "callee-kill":
+            return decisions.is_acknowledgment(call, self.storing)
+        if fault in RESTARTS:
+            return fault == SERVER_RESTART and fault in self.servers.get(call.name.callee, ())
+        if fault == REPLICA_LAG:
+            return decisions.can_lag_behind(call, self.primaries)
+        if fault == SQLITE_BUSY:
+            return decisions.can_be_locked_out(call)
+        is_followed = call.before in self._followed
+        if fault == WEBHOOK_REDELIVERY:
+            includes_last = self.repeats_last_request
+            return decisions.can_be_repeated(
+                call, is_followed=is_followed, includes_last=includes_last
             )
-            if is_for_startup or not call.is_startup:
-                yield fault
+        is_killable = call.name.caller not in self._unkillable
+        if fault == REDELIVERY:
+            is_program = is_killable and call.node != CLIENT
+            return is_program and decisions.can_be_redelivered(call, is_followed=is_followed)
+        return is_killable or fault not in PROCESS_FAULTS
+
+
+def _followed_messages(calls: Recording) -> set[CallPoint]:
+    """Return the acknowledgments that another follows, and likewise the test's writes to a service."""
+    latest: dict[object, CallPoint] = {}
+    followed = set()
+    for call in calls:
+        if call.has_effect and call.before:
+            kind = call.name.callee if call.node == CLIENT else call.name
+            if kind in latest:
+                followed.add(latest[kind])
+            latest[kind] = call.before
+    return followed
 
 
 def _preempts(choice: RaceChoice, letter: str) -> bool:

@@ -102,6 +102,7 @@ class SweepTrials:
         self.only = only
         self.unkillable = set[str]() if kills_client else {CLIENT}
         self.plan = SweepPlan(settings, application.protected, self.unkillable)
+        self.plan.repeats_last_request = has_check
         names = [step.point.name for step in (only or NO_FAULTS).steps]
         unparsed = frozenset(
             (name.caller, name.callee) for name in names if name.signature == "bytes"
@@ -242,6 +243,7 @@ class SweepTrials:
             self.keep_outcome(trace)
         self.bypasses.add(trace.bypasses)
         self.findings.killed.update(trace.killed)
+        self.findings.limits.update(trace.limits)
         ledger.plumbing = max(ledger.plumbing, trace.plumbing)
         if self.first_calls is not None:
             self.first_calls.compare(trace.all_calls)
@@ -272,7 +274,7 @@ class SweepTrials:
             self.may_preload = False  # it may have broken the application
             tried = yield from self.make(request)
         had_error = tried.result == "error"
-        retries = self.retries(tried.result, request)
+        retries = 0 if self._is_obstructed(tried.trace) else self.retries(tried.result, request)
         targets = self.plan.ledger.targets_of(request.schedule)
         is_optional = bool(targets) and all(entry.is_optional for entry in targets)
         if tried.result == "missed" and is_optional:
@@ -285,7 +287,7 @@ class SweepTrials:
             yield from self.decide(NextAttempt(substitute, "retry"))
             if findings.failure is not None:
                 return None
-        if self.excuse_deferred(tried.trace):
+        if self.excuse_deferred(tried.trace) or self._spare_server(tried.trace):
             return None
         if tried.result == "passed":
             self.record_pass(tried.trace, had_error=had_error)
@@ -299,6 +301,19 @@ class SweepTrials:
             return (yield from self._examine_error(request, tried))
         self.record_miss(tried.trace.finished)
         return None
+
+    def _is_obstructed(self, trace: AttemptTrace) -> bool:
+        is_undecided = trace.result in ("error", "missed")
+        return is_undecided and bool(trace.server_obstacle) and self.only is None
+
+    def _spare_server(self, trace: AttemptTrace) -> bool:
+        """Give up a kind of fault at a server if the test prevents it. Return whether it does."""
+        if not self._is_obstructed(trace):
+            return False
+        (step,) = trace.schedule.steps
+        self.plan.withdraw_at_server(step)
+        self.findings.spared[step.fault, step.point.name.callee] = trace.server_obstacle
+        return True
 
     def _around_action(self, trace: AttemptTrace) -> tuple[list[Observed], list[Observed]]:
         """Return the calls before and since the first action, unless idle or after a fault."""

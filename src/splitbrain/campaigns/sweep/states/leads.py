@@ -37,7 +37,7 @@ class AttemptOutcome:
     Attributes:
         acknowledged: whether each action has returned, in the order in which they ended.
         idle: the change while the application was watched before the test, if it was.
-        has_restart: whether a program has been started again.
+        has_restart: whether a program or a server has been started again.
         is_serial: whether no racing action was interrupted.
         outputs: the exit status and the output of each command that has examined its final state.
     """

@@ -132,7 +132,7 @@ def _limits(
 ) -> Iterator[Remark]:
     if plan.ledger.entries and not findings.is_single:
         yield from depth_remarks(findings, plan, settings, flags)
-        yield from limit_remarks(findings, plan, settings)
+        yield from limit_remarks(findings, plan, settings, flags)
     is_double_missing = settings.double and findings.double_orders is None
     if is_double_missing and findings.passed and not findings.is_single:
         text = "double submissions, which follow the faults and need a single action"

@@ -3,13 +3,31 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
+from splitbrain.campaigns.sweep.calls import REDELIVERY, SERVER_RESTART
 from splitbrain.campaigns.sweep.planning.findings import Finished, SweepFindings
 from splitbrain.campaigns.sweep.planning.plan import SweepPlan
 from splitbrain.campaigns.sweep.remarks import Remark
 from splitbrain.campaigns.sweep.verdicts.tested import effort_text
 from splitbrain.results.text import plural
 from splitbrain.results.verdict_layout import Label
+
+_ASSUMPTIONS: Final = {
+    "callee-kill": (
+        "{callee} keeps its state in files; if it is a mock, give it faults=False, or protect it "
+        "in a Compose project"
+    ),
+    SERVER_RESTART: (
+        "the application must survive a restart of {callee}; if not, give {callee} faults=False, "
+        "or protect it in a Compose project"
+    ),
+    REDELIVERY: (
+        "messages can reach {caller} out of order, as with several consumers; if not, remove "
+        "redelivery from nemesis"
+    ),
+}
+"""What a failure after a fault presumes of the application."""
 
 
 def failure_remarks(
@@ -31,11 +49,9 @@ def failure_remarks(
         )
         yield Remark(Label.ASSUMED, text)
     for step in failure.schedule.steps:
-        if step.fault == "callee-kill":
+        if step.fault in _ASSUMPTIONS:
             yield Remark(
-                Label.ASSUMED,
-                f"{step.point.name.callee} keeps its state in files; if it is a mock, give it "
-                "faults=False, or protect it in a Compose project",
+                Label.ASSUMED, _ASSUMPTIONS[step.fault].format_map(step.point.name._asdict())
             )
 
 

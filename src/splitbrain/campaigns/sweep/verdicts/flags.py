@@ -10,9 +10,14 @@ class Flags(NamedTuple):
     depth: str
     dry_run: str
     minutes: str
+    nemesis: str
 
 
-COMMAND_FLAGS: Final = Flags("--verbose", "--depth", "--dry-run", "--minutes")
+COMMAND_FLAGS: Final = Flags("--verbose", "--depth", "--dry-run", "--minutes", "--nemesis")
 PYTEST_FLAGS: Final = Flags(
-    "-v", "--splitbrain-depth", "--splitbrain-dry-run", "minutes in the marker"
+    "-v",
+    "--splitbrain-depth",
+    "--splitbrain-dry-run",
+    "minutes in the marker",
+    "nemesis in the marker",
 )

@@ -7,12 +7,8 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from splitbrain.campaigns.sweep.calls import (
-    CLIENT,
-    DEFAULT_FAULTS,
     DISK_FAULTS,
-    FAULT_SIDES,
     UNPARSED,
-    AttemptSchedule,
 )
 from splitbrain.campaigns.sweep.planning.encryption import encryption_remarks
 from splitbrain.campaigns.sweep.planning.findings import SweepFindings
@@ -21,30 +17,27 @@ from splitbrain.campaigns.sweep.planning.plan import SweepPlan
 from splitbrain.campaigns.sweep.planning.treatments import Treatment
 from splitbrain.campaigns.sweep.remarks import OMITTED, Remark
 from splitbrain.campaigns.sweep.settings import SweepSettings
+from splitbrain.campaigns.sweep.verdicts.flags import Flags
 from splitbrain.campaigns.sweep.verdicts.tested import covered_calls, link_of
-from splitbrain.results.attempts import FAULT_NOUNS
+from splitbrain.campaigns.sweep.verdicts.untried import faults_in, untried_remarks
 from splitbrain.results.text import and_list, plural
 from splitbrain.results.verdict_layout import Label
 
 _EXAMPLES_MAX: Final = 3
-_FAMILIAR_FAULTS: Final = ("kill", "lost-reply", "pause", "partition", "power")
-"""The preferred examples of the faults that were not tried."""
-_STALLS: Final = ("late-request", "pause", "partition", "silent-partition")
 _HARMLESS: Final = (Treatment.OBSERVER, Treatment.UNCHANGED)
 """A fault at such a call could not reveal a bug, so the brief form does not count them."""
 
 
 def limit_remarks(
-    findings: SweepFindings, plan: SweepPlan, settings: SweepSettings
+    findings: SweepFindings, plan: SweepPlan, settings: SweepSettings, flags: Flags
 ) -> Iterator[Remark]:
     """Describe a sweep that has planned its faults."""
     yield from encryption_remarks(plan.ledger, settings.faults)
     if findings.obstacle and len(plan):
         yield Remark(Label.UNTESTED, f"{plural(len(plan), 'planned attempt')} that did not run")
     if settings.faults:
+        yield from untried_remarks(findings, plan, settings, flags)
         yield from _skipped_calls(plan)
-        yield from _untried_faults(findings, plan, settings)
-        yield from _faults_beyond_reach(findings, plan, settings)
     else:
         yield Remark(Label.UNTESTED, "all faults")
     yield from _spared_programs(findings, plan, settings)
@@ -106,69 +99,6 @@ def _skipped_calls(plan: SweepPlan) -> Iterator[Remark]:
         yield Remark(Label.UNTESTED, text, OMITTED)
 
 
-def _untried_faults(
-    findings: SweepFindings, plan: SweepPlan, settings: SweepSettings
-) -> Iterator[Remark]:
-    """Name the faults that were not chosen, and those of which no attempt was reached."""
-    omitted = [name for name in DEFAULT_FAULTS if name not in settings.faults]
-    if omitted:
-        noun = "faults" if len(omitted) > 1 else "fault"
-        yield Remark(Label.UNTESTED, f"the {noun} {and_list(omitted)}", OMITTED)
-    unrequested = [name for name in DISK_FAULTS if plan.storing and name not in settings.faults]
-    if unrequested:
-        text = (
-            f"{and_list(unrequested)}; disk faults need a stack, and must be named in nemesis"
-        )
-        yield Remark(Label.UNTESTED, text, OMITTED)
-    made = [*findings.passed, *(attempt.schedule for _, attempt in findings.doubts)]
-    only_remaining = _faults_in(plan.remaining) - _faults_in(made)
-    unreached = [name for name in FAULT_SIDES if name in only_remaining]
-    if unreached:
-        text = f"{and_list(unreached)}, which only the remaining attempts would inject"
-        yield Remark(Label.UNTESTED, text, OMITTED)
-    if names := [*omitted, *unrequested, *unreached]:
-        yield Remark(Label.UNTESTED, OMITTED, _kinds_text(names))
-
-
-def _faults_beyond_reach(
-    findings: SweepFindings, plan: SweepPlan, settings: SweepSettings
-) -> Iterator[Remark]:
-    """Name the ordinary events that apply to this application, but that no attempt causes."""
-    calls = [entry.call for entry in covered_calls(plan)]
-    if not _faults_in(findings.passed).isdisjoint(_STALLS):
-        yield Remark(Label.UNTESTED, f"stalls of more than {settings.stall_s:g} s (stall_s)")
-    events = []
-    callees = {call.name.callee for call in calls}
-    if servers := [name for name in findings.servers if name in callees]:
-        events.append("server restarts")
-    if any(findings.servers[name] > 1 for name in servers):
-        events.append("replica lag")
-    has_messages = any(call.is_possible_write and not call.is_file for call in calls)
-    if has_messages and findings.has_programs:
-        events.append("redelivery of old messages")
-    if any(call.change == "commit" for call in calls):
-        events.append("a busy SQLite database")
-    if any(call.is_file and call.node == CLIENT for call in calls):
-        events.append("disk faults at the action's files")
-    if events:
-        yield Remark(Label.UNTESTED, f"{and_list(events)}, which sweeps cannot inject")
-
-
-def _kinds_text(names: Sequence[str]) -> str:
-    """Count kinds of faults.
-
-    >>> _kinds_text(["deadlock", "late-request", "pause"])
-    '3 kinds of fault, such as pauses and deadlocks'
-    """
-    familiar_first = sorted(names, key=lambda name: name not in _FAMILIAR_FAULTS)
-    examples = and_list([FAULT_NOUNS[name][1] for name in familiar_first[:2]])
-    return f"{len(names)} kinds of fault, such as {examples}" if len(names) > 2 else examples
-
-
-def _faults_in(schedules: Sequence[AttemptSchedule]) -> set[str]:
-    return {step.fault for schedule in schedules for step in schedule.steps}
-
-
 def _spared_programs(
     findings: SweepFindings, plan: SweepPlan, settings: SweepSettings
 ) -> Iterator[Remark]:
@@ -198,7 +128,7 @@ def _partly_swept_calls(plan: SweepPlan) -> Iterator[Remark]:
 
 
 def _disk_limits(findings: SweepFindings, settings: SweepSettings) -> Iterator[Remark]:
-    injected = _faults_in(findings.passed)
+    injected = faults_in(findings.passed)
     for fault in settings.faults:
         if fault in DISK_FAULTS and fault not in injected and not findings.obstacle:
             text = f"{fault} was never injected; it needs changes to files in {{data}}"

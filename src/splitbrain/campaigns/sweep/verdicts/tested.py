@@ -34,12 +34,18 @@ def extent_text(findings: SweepFindings, plan: SweepPlan) -> str:
     if findings.is_single:
         return "in this one attempt"
     parts = []
-    if covered := covered_calls(plan):
-        faults = plural(len(_with_faults(findings)), "fault")
-        parts.append(f"with {faults} at {plural(len(covered), 'call')}")
+    if places := _places(findings, len(covered_calls(plan))):
+        parts.append(f"with {plural(len(_with_faults(findings)), 'fault')} {places}")
     if findings.has_race:
         parts.append(f"in {_orders(findings)} of its race")
     return " and ".join(parts) or "without any fault"
+
+
+def _places(findings: SweepFindings, calls: int) -> str:
+    places = [f"at {plural(calls, 'call')}"] if calls else []
+    if any(step.is_between_actions for schedule in findings.passed for step in schedule.steps):
+        places.append("before actions")
+    return " and ".join(places)
 
 
 def effort_text(findings: SweepFindings) -> str:
@@ -84,9 +90,7 @@ def _attempts_text(findings: SweepFindings, plan: SweepPlan, kinds_max: int) -> 
     parts = []
     if with_faults := _with_faults(findings):
         text = _count_faults(with_faults, kinds_max)
-        if covered := covered_calls(plan):
-            text += f" at {plural(len(covered), 'call')}"
-        parts.append(text)
+        parts.append(f"{text} {_places(findings, len(covered_calls(plan)))}".rstrip())
     if findings.has_race and not findings.is_single:
         parts.append(f"{_orders(findings)} of the race")
     doubtful = {attempt.schedule for _, attempt in findings.doubts if attempt.schedule.steps}

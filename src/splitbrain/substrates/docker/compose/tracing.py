@@ -25,6 +25,7 @@ from splitbrain.substrates.docker.compose.container import Container
 from splitbrain.substrates.docker.engine import Engine
 from splitbrain.substrates.real.testbed import gather_all
 from splitbrain.substrates.sockets import (
+    busy_lock,
     file_changes,
     interception,
     recorder,
@@ -99,7 +100,7 @@ class TracedContainer(Container):
         executable.write_bytes(launcher.generate(program, search_path, seccomp_filter))
         for path in (self._shared, executable):
             path.chmod(0o755)
-        for module in (file_changes, interception, resumption, sidecar):
+        for module in (busy_lock, file_changes, interception, resumption, sidecar):
             shutil.copy(str(module.__file__), self._directory)
         (self._directory / sidecar.RECORDS).touch()
 

@@ -22,6 +22,8 @@ from splitbrain.substrates.docker.engine import Engine, labels, object_name
 _BINDS: Final = "/live/binds"
 """The volume that holds the copies of all bind mounts, under their original paths."""
 _TIMEOUT_S: Final = 600.0
+_MIXED: Final = -1
+"""Stands for contents that must be restored completely, whatever their times."""
 _COPY: Final = f"""
 mkdir -p /sources
 needed=$(du -sm /sources | cut -f1)
@@ -166,12 +168,23 @@ class Volumes:
             listing = await keeper.output_of(("cat", "/endpoints"))
             self.endpoints = sorted(path.removeprefix(_BINDS) for path in _split(listing))
 
-    def _changeable(self) -> list[str]:
+    def _changeable(self, node: str = "") -> list[str]:
         """Docker also writes to a read-only volume, when it adds the image's files."""
         return _outermost(
             str(view.path)
             for view in self.views
             if view.mount.kind == "volume" or not view.mount.is_read_only
+            if node in ("", view.node)
+        )
+
+    def is_shared(self, node: str) -> bool:
+        """Whether another node mounts any part of what this one can change."""
+        own = list(map(PurePosixPath, self._changeable(node)))
+        return any(
+            view.path.is_relative_to(path) or path.is_relative_to(view.path)
+            for view in self.views
+            if view.node != node
+            for path in own
         )
 
     async def save(self, state: int = 0) -> None:
@@ -184,6 +197,11 @@ class Volumes:
         variables = f"saved=/saved/{state}; is_current={int(state == self._current)}"
         self._current = state
         await self._run(f"{variables}; {_RESTORE}", self._changeable())
+
+    async def restore_node(self, node: str) -> None:
+        """Give the volumes of one node their first state. They must not be shared."""
+        self._current = _MIXED
+        await self._run(f"saved=/saved/0; is_current=0; {_RESTORE}", self._changeable(node))
 
     async def check_sources(self, node: str) -> None:
         """Docker follows links on this machine, so a node must not mount one that another has made."""

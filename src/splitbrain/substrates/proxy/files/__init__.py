@@ -14,6 +14,13 @@ FILE: Final = "file"
 """The protocol of a change to a program's data, or of a whole SQLite commit."""
 SQLITE_STEP: Final = "sqlite"
 """The protocol of the steps within an SQLite commit or checkpoint."""
+BUSY: Final = "busy"
+"""The error of an SQLite commit whose lock another connection has taken first.
+
+In an action, it is followed by the least and the most seconds for which the lock is held.
+"""
+OUTLASTED: Final = "ETIMEDOUT"
+"""The status of such a commit if the program was still waiting when the lock was released."""
 LOG_FILE, OUTSIDE_FILE, MAPPED_FILE = "log-file", "outside-file", "mapped-file"
 """The protocols of notices, each of which stands for all changes to a file and is never held."""
 
@@ -24,7 +31,8 @@ class FileChange(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         kind: ``create``, ``write``, ``truncate``, ``allocate``, ``sync``, ``rename``, ``link``,
             ``mkdir``, ``chmod``, ``setxattr`` or ``delete``. ``map`` is a shared mapping that can be
-            written, and ``unlock`` ends a transaction in SQLite's write-ahead log.
+            written. ``lock`` begins SQLite's write transaction, and ``unlock`` ends one in its
+            write-ahead log.
         source: the old path, for a rename.
         excerpt: the first bytes of a write, in hexadecimal.
         offset: where they are written, if the call states that.
@@ -49,10 +57,15 @@ class FileReport(msgspec.Struct, frozen=True, kw_only=True):
     """A thread begins a change, has got its result or, with neither, has exited during one.
 
     Attributes:
-        number: the thread waits until the link echoes it, unless it is 0.
+        number: the thread waits until the link echoes it, unless it is 0. For a ``lock``, the
+            link can add the times of ``BUSY``. The tracer then takes the lock first.
+        is_unlocked: whether the tracer has released that lock again.
+        is_awaited: whether a thread was still waiting for that lock.
     """
 
     thread: int
     number: int = 0
     change: FileChange | None = None
     result: int | None = None
+    is_unlocked: bool = False
+    is_awaited: bool = False

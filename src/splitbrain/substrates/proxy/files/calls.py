@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from splitbrain.substrates.proxy.digests import digests_of
 from splitbrain.substrates.proxy.files import (
+    BUSY,
     FILE,
     LOG_FILE,
     MAPPED_FILE,
@@ -39,6 +40,7 @@ class FileCall(NamedTuple):
     Attributes:
         changes: whether a kill leaves other files after it than before it.
         ends_at_unlock: whether other processes see its effect only at the database's ``unlock``.
+        errors: those that a fault can cause by itself.
     """
 
     protocol: str
@@ -46,6 +48,7 @@ class FileCall(NamedTuple):
     changes: bool = False
     digests: tuple[str, ...] = ()
     ends_at_unlock: bool = False
+    errors: tuple[str, ...] = ()
 
 
 class FileCalls:
@@ -59,6 +62,12 @@ class FileCalls:
 
     def forget_transactions(self) -> None:
         self._transactions.clear()
+
+    def commit_after(self, lock: FileChange) -> FileCall:
+        """Record a lock, which is no call. Return the commit that may follow it."""
+        self._transactions[lock.database].has_lock = True
+        signature = shorten(f"commit {self._names.mask(lock.database)}")
+        return FileCall(FILE, signature, True, errors=(BUSY,))
 
     def call_of(self, change: FileChange) -> FileCall | None:
         """Return None for the creation of an empty file whose first write may show a log."""
@@ -102,7 +111,10 @@ class FileCalls:
             suffix = change.path.removeprefix(change.database)
             signature = shorten(f"{change.kind} {name}{suffix}")
             return FileCall(SQLITE_STEP, signature, change.kind != "sync")
-        pages = sorted(self._transactions.pop(change.database).pages)
-        exact, *inexact = digests_of(str(pages).encode())
+        transaction = self._transactions.pop(change.database)
+        exact, *inexact = digests_of(str(sorted(transaction.pages)).encode())
         digests = (exact,) * (1 + len(inexact))  # the others would ignore the numbers
-        return FileCall(FILE, shorten(f"commit {name}"), True, digests, change.is_locked)
+        errors = (BUSY,) if transaction.has_lock else ()
+        return FileCall(
+            FILE, shorten(f"commit {name}"), True, digests, change.is_locked, errors
+        )

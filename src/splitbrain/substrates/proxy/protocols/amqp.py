@@ -9,8 +9,13 @@ from dataclasses import dataclass
 from typing import NamedTuple, TypeVar
 
 from splitbrain.substrates.proxy.details import CallDetails
-from splitbrain.substrates.proxy.protocols.amqp_frames import AmqpMethod, MethodReader
-from splitbrain.substrates.proxy.protocols.base import Outcome, ParsedCall
+from splitbrain.substrates.proxy.protocols.amqp_frames import (
+    ACK_FRAME_BYTES,
+    HEARTBEAT_FRAME,
+    AmqpMethod,
+    MethodReader,
+)
+from splitbrain.substrates.proxy.protocols.base import LOST_ACK, Outcome, ParsedCall
 from splitbrain.substrates.proxy.protocols.excerpts import ByteExcerpt
 from splitbrain.substrates.proxy.protocols.signatures import (
     group,
@@ -195,7 +200,12 @@ class _Channel:
         content = ByteExcerpt(
             method.values + b"".join(delivery.message for delivery in deliveries)
         )
-        return self._one_way(ParsedCall("amqp", signature, content=content.value()))
+        call = ParsedCall("amqp", signature, content=content.value())
+        # If the client uses multiple, its next acknowledgment would also cover this message.
+        if method.name == "basic.ack" and deliveries and not method.has("multiple"):
+            call.errors = (LOST_ACK,)
+            call.substitute = _without_ack
+        return self._one_way(call)
 
     def _one_way(self, call: ParsedCall) -> ParsedCall:
         call.has_reply = False
@@ -299,6 +309,10 @@ class _Channel:
         elif response.name == "basic.cancelok":
             self._consumers.pop(response.strings["consumer_tag"], None)
         return _answer(call, "data", "ok", response.values)
+
+
+def _without_ack(data: bytes, error: str) -> bytes:
+    return HEARTBEAT_FRAME + data[ACK_FRAME_BYTES:] if error else data
 
 
 def _call(method: AmqpMethod, queue: str) -> ParsedCall:

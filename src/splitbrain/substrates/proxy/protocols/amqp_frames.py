@@ -21,7 +21,10 @@ from splitbrain.substrates.proxy.protocols.stream import (
 )
 
 _METHOD, _HEADER, _BODY, _HEARTBEAT = 1, 2, 3, 8
+ACK_FRAME_BYTES = 21
+"""A frame of this size is forwarded only as a whole, so that a fault can replace it."""
 _FRAME_END = b"\xce"
+HEARTBEAT_FRAME = struct.pack(">BHI", _HEARTBEAT, 0, 0) + _FRAME_END
 _FRAME_BYTES_MAX = 1 << 20
 """The limit for frames other than bodies. RabbitMQ's default limit is 128 KB."""
 _DEFINITIONS = cast("dict[int, type[base.Frame]]", commands.INDEX_MAPPING)
@@ -84,6 +87,7 @@ class MethodReader:
         """Return the next complete method. A call is then marked before its last frame."""
         while True:
             self._stream.release()
+            self._stream.hold(ACK_FRAME_BYTES)
             kind, channel, size = struct.unpack(">BHI", (yield from self._stream.read(7)))
             method = yield from self._read_payload(kind, channel, size)
             if (yield from self._stream.read(1)) != _FRAME_END:

@@ -14,13 +14,15 @@ Side = Literal["request", "reply"]
 DEADLOCK = "deadlock"
 SERIALIZATION_FAILURE = "serialization-failure"
 READ_ONLY = "read-only"
+LOST_ACK = "lost-ack"
+"""The broker does not receive an acknowledgment, although its sender sees no error."""
 
 
 @dataclass(eq=False, slots=True)
 class ParsedCall:
     """One request and its reply.
 
-    Only ``content`` and ``result`` contain values. They never leave the proxy, which reports digests.
+    Only ``content``, ``result`` and ``copy`` contain values. The proxy reports only their digests.
 
     Attributes:
         protocol: such as ``postgres`` or ``http``. Traffic that cannot be parsed is divided into
@@ -38,10 +40,11 @@ class ParsedCall:
         result: the reply's values, or a part of them.
         request_digests: stand for ``content`` once the call has been reported.
         errors: the errors that a real server could return instead, and that the proxy can inject.
-            Each is an HTTP status, or one of the errors of databases above.
+            Each is an HTTP status, or one of the constants above.
         substitute: injects them by changing the request, so that no ``Responder`` is needed. It is
             called once, with bytes that begin with the whole request, and with an error or "". It
             returns the bytes to forward.
+        copy: the whole request, if it can be sent again on a new connection.
         stream_id: the HTTP/2 stream that carries the call, or 0.
     """
 
@@ -57,6 +60,7 @@ class ParsedCall:
     request_digests: tuple[str, ...] = field(default=(), repr=False)
     errors: tuple[str, ...] = field(default=(), repr=False)
     substitute: Callable[[bytes, str], bytes] | None = field(default=None, repr=False)
+    copy: bytes = field(default=b"", repr=False)
     stream_id: int = field(default=0, repr=False)
     details: CallDetails = field(default=NO_DETAILS, repr=False)
 

@@ -34,6 +34,7 @@ METHODS = READS | {
 _BODY_BYTES_MAX = 1 << 16
 _ANNOUNCED_WAIT_S = 0.5
 """How long a request waits for a short body of known length, which is unlikely to be a stream."""
+_FRAMING_HEADERS = (b"connection", b"content-length", b"transfer-encoding", b"upgrade")
 _REQUEST_LINE = re.compile(rb"[A-Z-]{1,24} \S+ HTTP/1\.[01]\r?\n")
 # h11 accepts a response only after a request, and status 101 only after an offer to upgrade.
 _ANY_REQUEST = h11.Request(method="GET", target="/", headers=[("Host", "-"), ("Upgrade", "-")])
@@ -99,6 +100,8 @@ class Http:
         method = request.method.decode()
         call = http_calls.new_call(method, request.target)
         call.content = body.content(http_calls.head_values(request.target, request.headers))
+        if call.writes and call.content is not None:
+            call.copy = _copy_of(request, body)
         self._pending.append((method, call))
         client.mark(call)
         client.release()
@@ -154,6 +157,21 @@ class Http:
         if self._pending and self._pending[0][1] is call:
             return self._last_reply_end
         return None
+
+
+def _copy_of(request: h11.Request, body: Body) -> bytes:
+    """Return a complete request as the only one of a connection."""
+    lines = [b"%b %b HTTP/%b" % (request.method, request.target, request.http_version)]
+    for name, value in request.headers.raw_items():
+        if name.lower() not in _FRAMING_HEADERS:
+            lines.append(b"%b: %b" % (name, value))
+    lines += [
+        b"Content-Length: %d" % len(body.data),
+        b"Connection: close",
+        b"",
+        bytes(body.data),
+    ]
+    return b"\r\n".join(lines)
 
 
 def _read_head(stream: ByteStream, connection: h11.Connection) -> Reading[object]:

@@ -172,7 +172,7 @@ class Redis:
                 request.call.has_reply = has_reply
                 size = client.position - start
                 if request.needs_primary and has_reply and is_array and size <= HELD_BYTES_MAX:
-                    self._errors.offer(request.call, command.name, size)
+                    self._errors.offer(request.call, command.name, size, command.count)
                 client.mark(request.call)
 
     def _gets_reply(self, name: str, arguments: list[bytes]) -> bool:

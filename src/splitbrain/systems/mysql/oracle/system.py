@@ -45,7 +45,11 @@ from splitbrain.systems.mysql.deployment import MySqlDeployment
 from splitbrain.systems.mysql.oracle.group import ReplicationGroup, group_settings
 from splitbrain.systems.mysql.oracle.launch import find_server, server_program
 from splitbrain.systems.mysql.oracle.options import OracleOptions
-from splitbrain.systems.mysql.oracle.replicas import Replicas, replica_settings
+from splitbrain.systems.mysql.oracle.replicas import (
+    Replicas,
+    replica_settings,
+    transaction_count,
+)
 from splitbrain.systems.mysql.system import (
     ISOLATION,
     MySqlOptions,
@@ -120,6 +124,16 @@ class OracleDeployment(MySqlDeployment):
         if _is_group(self.spec):
             return ReplicationGroup(self, credentials(self.address(self.spec.nodes[0])))
         return Replicas(self, credentials, semi_synchronous=replication_of(self.spec) == _SEMI)
+
+    async def is_following(self, replica: str) -> bool:
+        query = (
+            "SELECT count(*) FROM performance_schema.replication_connection_status "
+            "WHERE service_state = 'ON'"
+        )
+        return bool(await self._last_value(replica, query))
+
+    async def applied_position(self, node: str) -> int:
+        return transaction_count(await self._last_value(node, "SELECT @@gtid_executed"))
 
     @operation(unless=_why_no_transfer)
     async def transfer_leader(self, leader: str, to: str) -> None:
