@@ -214,6 +214,51 @@ def objects(tool):
 
 
 @pytest.mark.deep
+@pytest.mark.parametrize(
+    ("appendonly", "expected"),
+    [
+        ("yes", r"tested +\d+ server restarts? and 1 data loss"),
+        ("no", r"tested +1 data loss.*server restarts of queue \(it .* may not keep its data"),
+    ],
+)
+def test_a_server_is_restarted_by_default_only_if_it_keeps_its_data(shop, appendonly, expected):
+    command = (
+        f"redis-server --protected-mode no --dir /data --save '' --appendonly {appendonly}"
+    )
+    queue = {"build": "redis", "command": command}
+    (shop.directory / "override.yaml").write_text(json.dumps({"services": {"queue": queue}}))
+    result = shop.call(
+        *(*SHOP, "--nemesis", "server-restart,data-loss", "--depth", "writes", "--no-controls"),
+        timeout_s=280,
+        IDEMPOTENT="1",
+    )
+    assert result.returncode == 0, result
+    assert re.search(expected, result.stdout, re.DOTALL), result.stdout
+    assert objects(shop) == []
+
+
+@pytest.mark.deep
+def test_the_sqlite_database_of_a_container_can_be_busy(tool):
+    shutil.copy(MAILER.with_name("forgetful.py"), tool.directory)
+    web = {
+        "image": image_tag(),
+        "command": "python3 /app/forgetful.py notes 80 /data",
+        "environment": {"JOURNAL": "wal"},
+        "expose": [80],
+        "volumes": [".:/app:ro", "/data"],
+    }
+    (tool.directory / "compose.json").write_text(json.dumps({"services": {"web": web}}))
+    done = tool.call(
+        *("sweep", "--compose", "compose.json", "--quiet-s", "0.3", "--recovery-s", "0.5"),
+        *("--act", "curl -fsd x {web}/7", "--check", "sh -c 'curl -fs {web} | grep 7'"),
+        *("--attempt", "sqlite-busy at before-request(web->files commit /data/notes.db)#2"),
+        timeout_s=280,
+    )
+    assert done.returncode == 1, done.stdout + done.stderr
+    assert "the database was locked for" in done.stdout
+
+
+@pytest.mark.deep
 def test_a_killed_worker_charges_twice(shop):
     step = "kill at after-request(worker->bank POST /charges => data)#1"
     result = shop.call(*SHOP, "--attempt", step, timeout_s=250)
