@@ -175,6 +175,10 @@ class AttemptSchedule(NamedTuple):
         return any(step.point.is_startup for step in self.steps)
 
     @property
+    def is_between_actions(self) -> bool:
+        return any(step.is_between_actions for step in self.steps)
+
+    @property
     def texts(self) -> tuple[str, ...]:
         texts = [str(step) for step in self.steps]
         if self.control:

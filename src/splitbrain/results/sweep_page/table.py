@@ -8,6 +8,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from splitbrain.checkers.runs.attempts import BEFORE_ACTION
 from splitbrain.results.attempts import FAULT_NOUNS, with_article
 from splitbrain.results.stored_sweeps import (
     BEYOND,
@@ -78,6 +79,7 @@ class SweepTable(msgspec.Struct, frozen=True, kw_only=True):
         counts: the number of trials with each status, apart from the recordings.
         depths: those numbers for each depth. Older sweeps have none.
         attempts: the number of all attempts, and what they were for.
+        between_actions: the trials whose fault precedes an action, each with its step.
         orders: the trials of a race that have run.
         troubles: the trials that have run but not passed, each with its steps.
         disturbed: how many trials did not pass beside others, but passed alone.
@@ -88,6 +90,7 @@ class SweepTable(msgspec.Struct, frozen=True, kw_only=True):
     counts: Mapping[str, int]
     depths: Mapping[str, Counter[str]]
     attempts: str
+    between_actions: Sequence[tuple[StoredTrial, str]]
     orders: Sequence[StoredTrial]
     omitted_orders: int
     remaining_orders: int
@@ -120,6 +123,11 @@ def table_of(record: SweepRecord) -> SweepTable:
                     dict.fromkeys(_describe(fault, record) for fault in earlier_faults)
                 )
     orders = [trial for trial in planned if trial.decisive.order and trial.has_run]
+    between = [
+        trial
+        for trial in planned
+        if any(fault.at.startswith(BEFORE_ACTION) for fault in trial.decisive.faults)
+    ]
     troubles = [trial for trial in trials if trial.status in _TROUBLES]
     counts = Counter(trial.status for trial in planned)
     depths: dict[str, Counter[str]] = {
@@ -132,6 +140,9 @@ def table_of(record: SweepRecord) -> SweepTable:
         counts={status: counts[status] for status in _STATUSES if counts[status]},
         depths=depths if any(depths.values()) else {},
         attempts=_attempts_text(record, [trial for trial in planned if trial.has_run]),
+        between_actions=[
+            (trial, steps_of(trial.decisive)[0]) for trial in _best(between, _rank, ROWS_MAX)
+        ],
         orders=_best(orders, _rank, ROWS_MAX),
         omitted_orders=max(0, len(orders) - ROWS_MAX),
         remaining_orders=sum(bool(trial.decisive.order) for trial in planned) - len(orders),

@@ -238,7 +238,7 @@ class Estimate:
         }
         by_link = defaultdict(set)
         for schedule in schedules:
-            if schedule.is_startup or any(step.is_between_actions for step in schedule.steps):
+            if schedule.is_startup or schedule.is_between_actions:
                 continue
             links = {
                 (step.point.name.caller, step.point.name.callee) for step in schedule.steps

@@ -11,16 +11,30 @@ be skipped if they repeat or vary, which keeps loops and polls from multiplying 
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Final
 
 import msgspec
 
-from splitbrain.campaigns.sweep.calls import CLIENT, UNPARSED, Observed
+from splitbrain.campaigns.sweep.calls import (
+    CLIENT,
+    DISK_FAULTS,
+    GRACEFUL_STOP,
+    PROCESS_FAULTS,
+    REDELIVERY,
+    REPLICA_LAG,
+    RESTARTS,
+    SERVER_RESTART,
+    SQLITE_BUSY,
+    UNPARSED,
+    WEBHOOK_REDELIVERY,
+    Observed,
+)
 from splitbrain.campaigns.sweep.planning.depths import EARLY_OCCURRENCES
 from splitbrain.campaigns.sweep.planning.ledger import CallEntry
 from splitbrain.campaigns.sweep.planning.treatments import CallOrigin, Treatment
-from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE
+from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
+from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, CallPoint
 from splitbrain.substrates.proxy.files import (
     BUSY,
     LOG_FILE,
@@ -30,6 +44,7 @@ from splitbrain.substrates.proxy.files import (
 )
 from splitbrain.substrates.proxy.protocols.base import LOST_ACK
 
+_AT_FILES: Final = ("kill", GRACEFUL_STOP, SQLITE_BUSY, *DISK_FAULTS)
 _WITHOUT_SPACE: Final = ("sync", "delete", "truncate")
 _NOTICES: Final = {
     LOG_FILE: Treatment.LOG,
@@ -148,24 +163,57 @@ def shutdown_sides(call: Observed) -> list[str]:
     return [point.side] if point and point.occurrence == 1 else []
 
 
-def can_lag_behind(call: Observed, primaries: Collection[str]) -> bool:
-    return call.target in primaries and call.is_possible_write and not call.is_idle
+class FaultTargets(msgspec.Struct, kw_only=True):
+    """What the application and the test offer to the faults.
+
+    Attributes:
+        unkillable: the callers that cannot be killed or paused.
+        servers: the ways in which each server may restart.
+        primaries: the nodes whose replicas can lag.
+        followed: the result of ``followed_messages``.
+        repeats_last_request: whether the test's last request also counts as a webhook. A sweep
+            without a check leaves that to its double submission.
+    """
+
+    unkillable: Collection[str]
+    servers: dict[str, Collection[str]] = {}
+    primaries: Collection[str] = ()
+    followed: Collection[CallPoint] = ()
+    repeats_last_request: bool = True
 
 
-def can_be_locked_out(call: Observed) -> bool:
-    """Nothing shows at its lock whether a transaction is idle, so only the test's are chosen."""
-    return BUSY in call.errors and not call.is_idle
+def can_strike(fault: str, call: Observed, targets: FaultTargets) -> bool:
+    is_followed = call.before in targets.followed
+    is_killable = call.name.caller not in targets.unkillable
+    if call.is_file and fault not in _AT_FILES:
+        return False
+    if fault in ERROR_FAULTS:
+        return can_fail_with(call, ERROR_FAULTS[fault].name)
+    if fault in RESTARTS:  # data is lost only between actions
+        return fault == SERVER_RESTART and fault in targets.servers.get(call.name.callee, ())
+    if fault == REPLICA_LAG:
+        return call.target in targets.primaries and call.is_possible_write and not call.is_idle
+    if fault == SQLITE_BUSY:  # nothing at its lock would identify an idle transaction
+        return BUSY in call.errors and not call.is_idle
+    if fault == REDELIVERY:  # for the last message, a kill has the same effect
+        return LOST_ACK in call.errors and is_followed and is_killable and call.node != CLIENT
+    if fault == WEBHOOK_REDELIVERY:
+        is_webhook = call.node == CLIENT and call.is_repeatable and call.has_effect
+        return is_webhook and (is_followed or targets.repeats_last_request)
+    return is_killable or fault not in PROCESS_FAULTS
 
 
-def can_be_redelivered(ack: Observed, *, is_followed: bool) -> bool:
-    """Without a later message, a kill before the acknowledgment has the same effect."""
-    return LOST_ACK in ack.errors and ack.has_effect and is_followed
-
-
-def can_be_repeated(request: Observed, *, is_followed: bool, includes_last: bool) -> bool:
-    """A webhook is a request of the test. Without a check, a double submission repeats the last."""
-    is_webhook = request.node == CLIENT and request.is_repeatable and request.has_effect
-    return is_webhook and (is_followed or includes_last)
+def followed_messages(calls: Sequence[Observed]) -> set[CallPoint]:
+    """Return the writes that precede another with their name, or for the test with their callee."""
+    latest: dict[object, CallPoint] = {}
+    followed = set()
+    for call in calls:
+        if call.has_effect and call.before:
+            kind = call.name.callee if call.node == CLIENT else call.name
+            if kind in latest:
+                followed.add(latest[kind])
+            latest[kind] = call.before
+    return followed
 
 
 def can_fail_with(call: Observed, error: str) -> bool:

@@ -29,9 +29,7 @@ from splitbrain.campaigns.sweep.calls import (
     DISK_FAULTS,
     FAULT_SIDES,
     GRACEFUL_STOP,
-    PROCESS_FAULTS,
     REDELIVERY,
-    REPLICA_LAG,
     RESTARTS,
     SERVER_FAULTS,
     SERVER_RESTART,
@@ -75,7 +73,6 @@ _STARTUP_RANKS: Final = {
 }
 """The faults for a call during a startup that may write. Any other gets only the partition."""
 _UNAVAILABLE: Final = ("error-reply", "rejected-request")
-_AT_FILES: Final = ("kill", GRACEFUL_STOP, SQLITE_BUSY, *DISK_FAULTS)
 _WITHOUT_SECOND_FAULTS: Final = SERVER_FAULTS | {SQLITE_BUSY, REDELIVERY, WEBHOOK_REDELIVERY}
 _SAMPLE_FAULTS: Final = ("lost-reply", "dropped-request")
 
@@ -162,9 +159,7 @@ class SweepPlan:
         ledger: the calls that the sweep has seen.
         depth: the greatest depth whose attempts are to be made. The plan's length counts only those.
         storing: the unprotected programs that keep data in files.
-        servers: the ways in which each server may restart.
-        primaries: the nodes whose replicas can lag.
-        repeats_last_request: whether the test's last request also counts as a webhook.
+        targets: what else the faults can strike.
         has_more_orders: whether a race has orders beyond the limit on preemptions.
         growth: what has been added up to ``depth``, since ``announce``.
     """
@@ -174,13 +169,10 @@ class SweepPlan:
     ) -> None:
         self._settings = settings
         self._protected = protected
-        self._unkillable = unkillable
         self.ledger = CallLedger()
         self.depth = DEPTHS.index(settings.depth)
         self.storing = frozenset[str]()
-        self.servers: dict[str, Collection[str]] = {}
-        self.primaries: Collection[str] = ()
-        self.repeats_last_request = True
+        self.targets = decisions.FaultTargets(unkillable=unkillable)
         self.has_more_orders = False
         self.growth = PlanGrowth()
         self._skipped: dict[CallPoint, Treatment] = {}
@@ -195,7 +187,6 @@ class SweepPlan:
         self._one_way_callers: set[str] = set()
         self._early_kills: set[CallPoint] = set()
         self._redundant_kills: set[CallPoint] = set()
-        self._followed: set[CallPoint] = set()
         self._between_actions: set[str] = set()
         """The faults that could strike between actions, whether or not they have been chosen."""
         self._partitioned: set[tuple[str, str]] = set()
@@ -259,10 +250,8 @@ class SweepPlan:
 
     def deepen_if_empty(self) -> None:
         """A test that only reads has no attempts at the first depth, and would pass without a fault."""
-        steps = (step for schedule in self._queues[depths.WRITES] for step in schedule.steps)
-        if self.depth == depths.WRITES and len(self) == sum(
-            s.is_between_actions for s in steps
-        ):
+        first = self._queues[depths.WRITES]
+        if self.depth == depths.WRITES and all(each.is_between_actions for each in first):
             self.depth = depths.CALLS
 
     def describe(self, step: FaultStep) -> PlannedFault:
@@ -276,7 +265,7 @@ class SweepPlan:
         for recording in recordings:
             self._early_kills |= depths.points_around_one_way_writes(recording)
         self._redundant_kills |= file_kills.redundant_kills(recordings)
-        self._followed = _followed_messages(recordings[-1])
+        self.targets.followed = decisions.followed_messages(recordings[-1])
         for entry in select_calls(recordings, self._settings.occurrences):
             self._add_entry(entry)
         self._recorded_names |= {call.name for call in calls}
@@ -645,46 +634,13 @@ class SweepPlan:
         )
 
     def _applies(self, fault: str, call: Observed) -> bool:
-        if call.is_file and fault not in _AT_FILES:
-            return False
         if call.is_startup and fault != "partition":
             writes_in_startup = (call.writes or call.may_write) and not call.is_idle
             if not (writes_in_startup and fault in _STARTUP_RANKS):
                 return False
-        if fault in ERROR_FAULTS:
-            return decisions.can_fail_with(call, ERROR_FAULTS[fault].name)
         if fault == "callee-kill":
             return decisions.is_acknowledgment(call, self.storing)
-        if fault in RESTARTS:
-            return fault == SERVER_RESTART and fault in self.servers.get(call.name.callee, ())
-        if fault == REPLICA_LAG:
-            return decisions.can_lag_behind(call, self.primaries)
-        if fault == SQLITE_BUSY:
-            return decisions.can_be_locked_out(call)
-        is_followed = call.before in self._followed
-        if fault == WEBHOOK_REDELIVERY:
-            includes_last = self.repeats_last_request
-            return decisions.can_be_repeated(
-                call, is_followed=is_followed, includes_last=includes_last
-            )
-        is_killable = call.name.caller not in self._unkillable
-        if fault == REDELIVERY:
-            is_program = is_killable and call.node != CLIENT
-            return is_program and decisions.can_be_redelivered(call, is_followed=is_followed)
-        return is_killable or fault not in PROCESS_FAULTS
-
-
-def _followed_messages(calls: Recording) -> set[CallPoint]:
-    """Return the acknowledgments that another follows, and likewise the test's writes to a service."""
-    latest: dict[object, CallPoint] = {}
-    followed = set()
-    for call in calls:
-        if call.has_effect and call.before:
-            kind = call.name.callee if call.node == CLIENT else call.name
-            if kind in latest:
-                followed.add(latest[kind])
-            latest[kind] = call.before
-    return followed
+        return decisions.can_strike(fault, call, self.targets)
 
 
 def _preempts(choice: RaceChoice, letter: str) -> bool:

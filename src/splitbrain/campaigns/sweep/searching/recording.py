@@ -26,22 +26,19 @@ from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt, Study, Swee
 from splitbrain.campaigns.sweep.calls import (
     CLIENT,
     NO_FAULTS,
-    REPLICA_LAG,
-    RESTARTS,
-    SERVER_RESTART,
     Observed,
 )
 from splitbrain.campaigns.sweep.observing import passivity
 from splitbrain.campaigns.sweep.observing.random_names import rename
 from splitbrain.campaigns.sweep.observing.snapshot import FAILED, difference, objection_remark
 from splitbrain.campaigns.sweep.observing.traffic import Habits
-from splitbrain.campaigns.sweep.planning import decisions, gaps, servers, timers
+from splitbrain.campaigns.sweep.planning import decisions, gaps, timers
 from splitbrain.campaigns.sweep.planning.leaks import FirstCalls
 from splitbrain.campaigns.sweep.planning.storing import storing_programs
 from splitbrain.campaigns.sweep.remarks import COUNTED, Reason, Remark
+from splitbrain.campaigns.sweep.searching.servers import plan_server_faults
 from splitbrain.campaigns.sweep.searching.trials import Attempts, SweepTrials, Tried
 from splitbrain.checkers.runs.attempts import ACT
-from splitbrain.errors import RequestError
 from splitbrain.results.verdict_layout import Label
 
 _IDLE_S: Final = 2.2
@@ -448,7 +445,7 @@ class HabitRecorder:
         storing = storing_programs(seen, application.given_data)
         plan.storing = storing - application.protected - self._trials.unkillable
         self._habits.storing = plan.storing
-        self._choose_servers(last, seen)
+        plan_server_faults(self._trials, last, seen)
         plan.add_recordings([attempt.traffic.calls for attempt in recordings or [first]])
         self._mark_idle(start.calls)
         plan.add_startups(
@@ -465,47 +462,6 @@ class HabitRecorder:
         plan.ledger.tally((call, reason) for call, reason in unswept if reason)
         if first.is_from_snapshot:
             plan.account(NO_FAULTS, start.calls)
-
-    def _choose_servers(self, last: SweepAttempt, seen: Sequence[Observed]) -> None:
-        """Plan the faults of the servers that the test's calls reach."""
-        application, plan, spared = self._application, self._trials.plan, self._findings.spared
-        self._habits.listeners = servers.listeners(last.traffic.all_calls)
-        self._require_server_of_attempt()
-        callees = {call.name.callee for call in last.traffic.calls if not call.is_file}
-        watched = servers.watched_by_test(seen)
-        for name in sorted(
-            callees.intersection(self._trials.unkillable) - application.protected
-        ):
-            faults = application.servers[name].faults if name in application.servers else ()
-            if name in watched:
-                spared[SERVER_RESTART, name] = (
-                    "the test subscribes there, or declares a transient queue"
-                )
-                continue
-            if SERVER_RESTART not in faults:
-                spared[SERVER_RESTART, name] = "it has several nodes, or may not keep its data"
-            plan.servers[name] = faults
-        plan.primaries = {
-            replicas.primary
-            for name, replicas in application.replicas.items()
-            if name not in application.protected
-        }
-        preparations = (call for call in last.traffic.early_calls if call.is_observer)
-        prepared = {call.name.callee for call in preparations if call.is_possible_write}
-        plan.add_steps(servers.steps_between_actions(plan.servers, len(last.actions), prepared))
-
-    def _require_server_of_attempt(self) -> None:
-        application = self._application
-        for step in (self._trials.only or NO_FAULTS).steps:
-            name = step.point.name.callee
-            server = application.servers.get(name)
-            lacks_restart = step.fault in RESTARTS and not (
-                server and step.fault in server.faults
-            )
-            if lacks_restart or (
-                step.fault == REPLICA_LAG and name not in application.replicas
-            ):
-                raise RequestError(f"invalid attempt '{step}': that fault cannot strike {name}")
 
 
 def _acted_ns(attempt: SweepAttempt) -> int:

@@ -102,7 +102,7 @@ class SweepTrials:
         self.only = only
         self.unkillable = set[str]() if kills_client else {CLIENT}
         self.plan = SweepPlan(settings, application.protected, self.unkillable)
-        self.plan.repeats_last_request = has_check
+        self.plan.targets.repeats_last_request = has_check
         names = [step.point.name for step in (only or NO_FAULTS).steps]
         unparsed = frozenset(
             (name.caller, name.callee) for name in names if name.signature == "bytes"

@@ -43,7 +43,7 @@ def extent_text(findings: SweepFindings, plan: SweepPlan) -> str:
 
 def _places(findings: SweepFindings, calls: int) -> str:
     places = [f"at {plural(calls, 'call')}"] if calls else []
-    if any(step.is_between_actions for schedule in findings.passed for step in schedule.steps):
+    if any(schedule.is_between_actions for schedule in findings.passed):
         places.append("before actions")
     return " and ".join(places)
 
