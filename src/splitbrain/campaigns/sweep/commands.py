@@ -92,6 +92,7 @@ class CommandTest:
             if ending.code:
                 raise CommandFailed(f"in --prepare, {ending}")
         sweep._attempt.faults.client = self
+        sweep._attempt.action_traffic.has_racing_commands = not self.has_one_action
         actions = [partial(self._act, sweep, words, environment) for words in self._actions]
         outcomes = [sweep.act(*actions)] if self.has_one_action else sweep.race(*actions)
         environment[OUTCOME] = outcomes_text([outcome.ok for outcome in outcomes])

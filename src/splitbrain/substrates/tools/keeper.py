@@ -82,6 +82,7 @@ def prepare(cgroup: str) -> None:
         raise OSError(ctypes.get_errno(), "prctl(PR_SET_CHILD_SUBREAPER)")
     if cgroup:
         _ignore_errors(os.mkdir, cgroup)
+    signal.signal(signal.SIGQUIT, signal.SIG_DFL)  # a script's background job ignores it
     signal.signal(signal.SIGTERM, signal.SIG_IGN)  # before this, SIGTERM aborts the launch
 
 

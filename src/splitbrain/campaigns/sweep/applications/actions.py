@@ -93,7 +93,7 @@ class ActionTraffic:
         uses_ptrace: whether that recorder uses ptrace, or only seccomp.
         has_tracer: whether a command has started under one.
         has_leftovers: whether a command has left background processes, which were killed.
-        has_rerun: whether a command has been run again after a kill.
+        has_rerun: whether a command has been run again after a kill or a lock.
         failed_rerun: the error of the first one that then failed.
     """
 
@@ -119,6 +119,7 @@ class ActionTraffic:
         self.has_tracer = False
         self.has_leftovers = False
         self.has_rerun = False
+        self.has_racing_commands = False
         self.failed_rerun = ""
         self._is_acting = False
         _is_exempt.set(True)
@@ -275,11 +276,13 @@ class ActionTraffic:
                 "to test their work, make it wait for them"
             )
             remarks.append(Remark(Label.WARNING, text))
+        if self.has_racing_commands and self._application.action_files is not None:
+            remarks.append(Remark(Label.UNTESTED, "kills at the files of racing commands"))
         if self.has_rerun:
             text = "the files between a kill and the next run of the action"
             remarks.append(Remark(Label.UNCHECKED, text))
         if self.failed_rerun:
-            text = f"the action failed when it was run again after a kill: {self.failed_rerun}"
+            text = f"the action failed when it was run again after its fault: {self.failed_rerun}"
             remarks.append(Remark(Label.WARNING, text))
         if self._libraries:
             text = (

@@ -574,7 +574,9 @@ class SweepAttempt:
         traffic.begin_action()
         self._update_triggers(may_act=True)
         await proxies.catch_up()
-        if self.faults.servers.restarted:
+        self._repetition = None
+        # An action may rightly fail if it depends on an earlier one that has failed.
+        if self.faults.servers.restarted and all(self.acknowledged):
             limit_s = self._request.patience * self.settings.recovery_s
             self._repetition = ActionRepetition(self.application, traffic, self.faults, limit_s)
 
