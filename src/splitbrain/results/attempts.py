@@ -82,7 +82,7 @@ _FAULT_TEXTS: Final = {
     "deadlock": "it failed with a deadlock",
     "serialization-failure": "it failed with a serialization failure",
     "read-only": "{callee} was read-only",
-    "server-restart": "{callee} was restarted during this call",
+    "server-restart": "{callee} had executed it, but was restarted before its reply arrived",
     "replica-lag": "the replicas of {callee} lagged behind this write",
     "sqlite-busy": "another connection held the lock that its transaction needs",
     "redelivery": "it was lost, although the later ones arrived",
@@ -111,6 +111,8 @@ def call_result(call: Event) -> str:
         return f"{call['node']} was killed before the request arrived"
     if call["fault"] == "graceful-stop" and call.get("effect") == CallEffect.NOT_EXECUTED:
         return f"{call['node']} got its stop signal, and exited before the request arrived"
+    if call["fault"] == "server-restart" and call.get("effect") == CallEffect.NOT_EXECUTED:
+        return f"{call['callee']} was restarted before the request arrived"
     if call["fault"]:
         return _FAULT_TEXTS[call["fault"]].format_map(call)
     return reply_text(call.get("protocol", ""), call["outcome"], call["status"])

@@ -56,14 +56,14 @@ def script():
     return post, lambda: sorted(map(int, client.smembers("values")))
 
 
-def pool():
+def pool(*, reconnects=is_fixed):
     """Keeps one connection. The twin replaces it, but only after a request has failed."""
     import psycopg
 
     connections = [psycopg.connect(SERVER, autocommit=True)]
 
     def post(value):
-        if is_fixed and connections[-1].closed:
+        if reconnects and connections[-1].closed:
             connections.append(psycopg.connect(SERVER, autocommit=True))
         connections[-1].execute("INSERT INTO items VALUES (%s)", [value])
 
@@ -72,6 +72,44 @@ def pool():
             return [value for (value,) in connection.execute("SELECT id FROM items ORDER BY 1")]
 
     return post, get
+
+
+def sequence():
+    """Is correct, but fails every request whose predecessor has not been stored."""
+    store, get = pool(reconnects=True)
+
+    def post(value):
+        assert len(get()) == value - 1
+        store(value)
+
+    return post, get
+
+
+def token():
+    """Is correct, but refuses a value that it has seen before."""
+    store, get = pool(reconnects=True)
+    seen = set()
+
+    def post(value):
+        if value in seen:
+            raise PermissionError
+        seen.add(value)
+        store(value)
+
+    return post, get
+
+
+def exits():
+    """Relies on its supervisor when the server goes away."""
+    import psycopg
+
+    def watch():
+        with contextlib.suppress(psycopg.Error), psycopg.connect(SERVER) as connection:
+            list(connection.notifies())
+        os._exit(1)
+
+    in_background(watch)
+    return pool(reconnects=True)
 
 
 def subscriber():
@@ -227,6 +265,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def respond(self, work):
         try:
             status, body = 200, json.dumps(work())
+        except PermissionError:
+            status, body = 403, ""
         except Exception as error:  # noqa: BLE001
             status, body = 500, repr(error)
         self.send_response(status)

@@ -52,7 +52,9 @@ PROGRAMS = {
 INVALID = "failure INVALID: "
 
 
-def verdict_of(directory, design, fault, system="", *, nodes=1, setup="", env=(), **parts):
+def verdict_of(
+    directory, design, fault, system="", *, nodes=1, setup="", env=(), options=(), **parts
+):
     servers, variables = "{}", dict(env)
     if system:
         if not shutil.which(PROGRAMS[system]):
@@ -65,7 +67,7 @@ def verdict_of(directory, design, fault, system="", *, nodes=1, setup="", env=()
     parts = {"values": [1], "depth": "writes", "preparation": "", "check": "", **parts}
     text = TEST.format(servers=servers, design=design, env=variables, fault=fault, **parts)
     (directory / "test_values.py").write_text(text)
-    return run_tests(directory, ["values"], file="test_values.py")["values"]
+    return run_tests(directory, ["values"], *options, file="test_values.py")["values"]
 
 
 def require(pattern, text):
@@ -76,13 +78,13 @@ def require(pattern, text):
 @pytest.mark.parametrize(
     ("design", "system", "expected"),
     [
-        ("script", "redis", f"{INVALID}the action failed after a server restart\n.*NOSCRIPT"),
+        ("script", "redis", f"{INVALID}action 1 failed after a server restart\n.*NOSCRIPT"),
         ("script-fixed", "redis", "VALID: the test passed with 3 faults at 1 call and before"),
-        ("pool", "postgres", f"{INVALID}the action failed after a server restart.*HTTP Error"),
+        ("pool", "postgres", f"{INVALID}action 1 failed after a server restart.*HTTP Error"),
         ("pool-fixed", "postgres", "VALID: (?!.*works again)"),
         ("subscriber", "postgres", f"{INVALID}is_stored failed .*before action 1, db was shut"),
         ("stream", "redis", "VALID: .*webhook-redelivery, data-loss,.*nemesis"),
-        ("queue", "rabbitmq", f"{INVALID}is_stored failed .*deliver items +db was restarted"),
+        ("queue", "rabbitmq", f"{INVALID}is_stored failed .*deliver items +db had executed"),
         ("queue-fixed", "rabbitmq", "VALID: .*5 server restarts"),
     ],
 )
@@ -98,15 +100,31 @@ def test_a_restart_ends_what_a_server_keeps_in_memory(tmp_path, design, system, 
 
 @pytest.mark.deep
 def test_an_action_waits_until_a_slow_subscriber_has_reconnected(tmp_path):
+    option = "--splitbrain-attempt=server-restart at before-action(db)#1"
+    text = verdict_of(
+        tmp_path, "subscriber-fixed", "server-restart", "postgres", options=[option]
+    )
+    require("VALID: .*1 server restart", text)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("design", ["sequence", "token", "exits"])
+def test_a_refusal_or_an_exit_after_a_restart_is_not_a_failure(tmp_path, design):
+    text = verdict_of(
+        tmp_path, design, "server-restart", "postgres", values=[1, 2], depth="calls"
+    )
+    require("VALID: ", text)
+
+
+@pytest.mark.deep
+def test_a_sweep_whose_only_fault_is_given_up_is_vacuous(tmp_path):
     text = verdict_of(
         tmp_path,
-        "subscriber-fixed",
-        "server-restart,lost-reply",
-        "postgres",
-        preparation="if sweep._attempt.schedule.texts[0].startswith('lost'): return",
+        *("pool-fixed", "server-restart", "postgres"),
+        preparation="own = psycopg.connect(sweep.url('db'), autocommit=True)",
+        check="own.execute('SELECT 1')",
     )
-    assert "1 server restart" in text
-    assert not text.startswith(INVALID), text
+    require("failure UNKNOWN: none of the chosen faults applies.*its own connection", text)
 
 
 @pytest.mark.deep
@@ -138,7 +156,7 @@ def test_a_test_that_depends_on_its_own_connection_is_not_blamed(tmp_path, check
         preparation=preparation,
         check=check,
     )
-    require(rf"VALID: .*untested +server restarts of db \({reason}", text)
+    require(rf"VALID: .*untested +server restarts at db \({reason}", text)
 
 
 @pytest.mark.deep
@@ -175,10 +193,15 @@ def test_a_read_from_a_lagging_replica_misses_a_write(tmp_path, system, design, 
     ("design", "system", "prefetch", "expected"),
     [
         ("stream", "redis", 0, f"{INVALID}is_stored failed after a redelivery\n.*XACK items"),
-        ("stream-fixed", "redis", 0, "VALID: (?!.*took no message).*1 redelivery"),
+        ("stream-fixed", "redis", 0, "VALID: (?!.*out of order).*1 redelivery"),
         ("queue", "rabbitmq", 10, f"{INVALID}is_stored failed after a redelivery\n.*ack items"),
-        ("queue-fixed", "rabbitmq", 10, "VALID: (?!.*took no message).*1 redelivery"),
-        ("queue", "rabbitmq", 1, "VALID: .*1 redelivery"),  # the broker keeps the order
+        ("queue-fixed", "rabbitmq", 10, "VALID: (?!.*out of order).*1 redelivery"),
+        (
+            "queue",
+            "rabbitmq",
+            1,
+            "VALID: .*1 redelivery.*old message first",
+        ),
     ],
 )
 def test_an_old_message_arrives_after_a_newer_one(tmp_path, design, system, prefetch, expected):

@@ -218,7 +218,7 @@ def objects(tool):
     ("appendonly", "expected"),
     [
         ("yes", r"tested +\d+ server restarts? and 1 data loss"),
-        ("no", r"tested +1 data loss.*server restarts of queue \(it .* may not keep its data"),
+        ("no", r"tested +1 data loss.*server restarts at queue \(it .* may not keep its data"),
     ],
 )
 def test_a_server_is_restarted_by_default_only_if_it_keeps_its_data(shop, appendonly, expected):

@@ -176,7 +176,10 @@ class _Service:
         deadline_s = asyncio.get_running_loop().time() + self._ready_s
         for problem, probe in self._probes.items():
             while not await _passes(probe):
-                raise_crash(self._testbed)
+                if any(node.state().status == "exited" for node in self._nodes):
+                    raise_crash(
+                        self._testbed
+                    )  # otherwise, it would report a client that has exited
                 if asyncio.get_running_loop().time() > deadline_s:
                     raise HostError(
                         f"{problem} {self._ready_s:g} s after a restart. Check the logs, or "

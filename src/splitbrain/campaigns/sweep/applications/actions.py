@@ -282,7 +282,9 @@ class ActionTraffic:
             text = "the files between a kill and the next run of the action"
             remarks.append(Remark(Label.UNCHECKED, text))
         if self.failed_rerun:
-            text = f"the action failed when it was run again after its fault: {self.failed_rerun}"
+            text = (
+                f"the action failed when it was run again after its fault: {self.failed_rerun}"
+            )
             remarks.append(Remark(Label.WARNING, text))
         if self._libraries:
             text = (

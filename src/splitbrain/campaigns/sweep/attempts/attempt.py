@@ -155,6 +155,7 @@ class SweepAttempt:
         ops: the history so far.
         actions: for each call of ``act`` or ``race`` so far, whether it is a race.
         has_used_replayed_value: whether the test has used an action's value from another attempt.
+        has_repeated_action: whether an action has failed after a restart, and was performed again.
         trailing_calls: in a study, the calls that the application made after the test had ended.
         paused_calls: the calls during the pauses of a study.
         gaps_s: the time from the end of each action to the next one, or to the end of the test.
@@ -264,6 +265,7 @@ class SweepAttempt:
         self.processes = itertools.count(1)
         self.actions: list[bool] = []
         self.has_used_replayed_value = False
+        self.has_repeated_action = False
         self.trailing_calls: list[Observed] = []
         self.paused_calls: list[Observed] = []
         self.gaps_s: list[float] = []
@@ -294,8 +296,10 @@ class SweepAttempt:
         return tuple(op.type == "ok" for op in self.ops if op.f == ACT and op.type != "invoke")
 
     @property
-    def server_obstacle(self) -> str:
-        """How the test itself may keep a fault of a server from giving a result, or ""."""
+    def obstacle(self) -> str:
+        """Why a kind of fault at a server may be unable to give a result in this test, or ""."""
+        if self.faults.redeliveries.obstacle:
+            return self.faults.redeliveries.obstacle
         if self.faults.servers.has_ended_own_connection:
             return "the test needs its own connection; open one in each action and check"
         if self._was_blocked and any(
@@ -580,18 +584,22 @@ class SweepAttempt:
             limit_s = self._request.patience * self.settings.recovery_s
             self._repetition = ActionRepetition(self.application, traffic, self.faults, limit_s)
 
-    async def may_repeat_action(self, name: str, error: str) -> bool:
+    async def may_repeat_action(self) -> bool:
         """Decide about an action that has failed. One that never works again fails the attempt."""
         repetition = self._repetition
         if repetition is None or self._race is not None:
             return False
         if await repetition.may_try_again():
+            self.has_repeated_action = True
             return True
         if repetition.is_exhausted:
-            value = {"name": name, "waited_s": repetition.waited_s}
-            text = f"{name} failed {repetition.tries} times in {repetition.waited_s:.0f} s: {error}"
+            name, waited_s = f"action {len(self.actions)}", repetition.waited_s
+            text = (
+                f"it was repeated, because it had stored nothing, but failed {repetition.tries} "
+                f"times in {waited_s:.0f} s"
+            )
             self.record(0, "invoke", CHECK, {"name": name})
-            self.record(0, "fail", CHECK, value, text)
+            self.record(0, "fail", CHECK, {"name": name, "waited_s": waited_s}, text)
         return False
 
     def _end_gap(self) -> None:

@@ -229,8 +229,10 @@ class AttemptFaults:
             await self._await_unlock(call, prove)
         elif call.fault == WEBHOOK_REDELIVERY:
             await self.redeliveries.resend(call, prove)
-        elif not await self.redeliveries.requeue(call, prove):
-            self.limits.add(f"redelivery to {call.name.caller}, which took no message again")
+        elif await self.redeliveries.requeue(call, prove):
+            self.limits.add(
+                f"redelivery out of order ({call.name.caller} got the old message first)"
+            )
 
     async def _await_unlock(self, call: Observed, prove: Prove) -> None:
         """The commit ends when the tracer has released the lock, or the program has exited."""

@@ -263,13 +263,11 @@ class Sweep:
 
     def _call_until_recovered(self, action: Callable[[], Any]) -> Outcome:
         __tracebackhide__ = True
-        name = _name_of(action, "the action")
         outcome = _call(action)
-        while outcome.error is not None and self._attempt.faults.servers.restarted:
-            if not self._loop.run(
-                self._attempt.may_repeat_action(name, _describe(outcome.error))
-            ):
-                break
+        has_restart = bool(self._attempt.faults.servers.restarted)
+        while (
+            has_restart and not outcome.ok and self._loop.run(self._attempt.may_repeat_action())
+        ):
             outcome = _call(action)
         return outcome
 

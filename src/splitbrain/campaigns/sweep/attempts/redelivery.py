@@ -23,6 +23,7 @@ class Redeliveries:
 
     Attributes:
         is_last_action_over: whether a request can be repeated. The action still counts as running.
+        obstacle: why the broker's message has not arrived again, or "".
     """
 
     def __init__(
@@ -38,6 +39,7 @@ class Redeliveries:
         self._traffic = traffic
         self._is_due: Callable[[], bool] | None = None
         self.is_last_action_over = False
+        self.obstacle = ""
 
     @property
     def is_dormant(self) -> bool:
@@ -63,31 +65,42 @@ class Redeliveries:
         return time.monotonic() > self._traffic.active_s + self._settings.quiet_s
 
     async def requeue(self, ack: Observed, prove: Prove) -> bool:
-        """Restart the consumer whose acknowledgment was lost. Return whether it sends another.
+        """Get a message redelivered whose acknowledgment was lost. Return whether the order was kept.
 
-        That happens after its last message, or when the work stalls, as it does if the broker
-        sends only one message at a time.
+        The consumer is restarted after its last message, or when the work stalls, as it does if the
+        broker sends only one message at a time.
         """
         traffic, settings = self._traffic, self._settings
         usual = sum(call.name == ack.name for call in traffic.habits.writes)
-        await self._sleep_until(
-            lambda: (
-                len(self._namesakes(ack)) >= usual
-                or (self._is_silent() and traffic.has_unfinished_work())
-            )
-        )
+
+        def later_acks() -> list[bool]:
+            """Whether each is for the same message."""
+            acks = self._namesakes(ack)
+            later = acks[acks.index(ack) + 1 :]
+            return [each.request_digests[:1] == ack.request_digests[:1] for each in later]
+
+        def is_due() -> bool:
+            has_stalled = self._is_silent() and traffic.has_unfinished_work()
+            return len(self._namesakes(ack)) >= usual or has_stalled
+
+        await self._sleep_until(is_due)
         await self._wait_for(self._is_silent, settings.recovery_s)
-        earlier = len(self._namesakes(ack))
+        earlier = len(later_acks())
         await self._programs.kill(ack.node)
-        state = (await self._application.node(ack.node).observe()).process
         await self._programs.restart(ack.node)
+        await self._wait_for(lambda: any(later_acks()[earlier:]), settings.recovery_s)
+        if not any(later_acks()):
+            self.obstacle = (
+                f"{ack.name.caller} did not take the old message again within "
+                f"{settings.recovery_s:g} s; see recovery_s"
+            )
+            prove(False, self.obstacle)
+            return False
         prove(
-            state == "absent",
-            f"{ack.node} was restarted, and left that message to be redelivered",
+            True, f"{ack.node} was restarted, and has acknowledged that message a second time"
         )
-        return await self._wait_for(
-            lambda: len(self._namesakes(ack)) > earlier, settings.recovery_s
-        )
+        first, *others = later_acks()
+        return first and not any(others)
 
     async def resend(self, request: Observed, prove: Prove) -> None:
         """Repeat a request of which the proxy has kept a copy, and wait for its reply."""

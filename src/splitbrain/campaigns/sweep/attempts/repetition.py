@@ -13,7 +13,7 @@ from typing import Final
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
 from splitbrain.campaigns.sweep.attempts.effects import has_changed_nothing
 from splitbrain.campaigns.sweep.attempts.faults import AttemptFaults
-from splitbrain.campaigns.sweep.calls import CLIENT
+from splitbrain.campaigns.sweep.calls import CLIENT, Observed
 from splitbrain.campaigns.sweep.observing.traffic import AttemptTraffic
 
 _FIRST_DELAY_S: Final = 0.05
@@ -54,7 +54,8 @@ class ActionRepetition:
         await asyncio.sleep(min(self.tries * _FIRST_DELAY_S, _DELAY_MAX_S))
         await self._application.proxies.catch_up()
         calls, servers = self._traffic.calls, self._faults.servers
-        has_tried = any(call.node == CLIENT for call in calls[self._latest_call :])
+        requests = [call for call in calls[self._latest_call :] if call.node == CLIENT]
+        has_tried = bool(requests) and not _is_refused(requests[-1])
         self._latest_call = len(calls)
         is_harmless = has_changed_nothing(calls[self._first_call :], self._application.programs)
         if servers.has_ended_own_connection or not (has_tried and is_harmless):
@@ -64,3 +65,8 @@ class ActionRepetition:
             return False
         self.is_exhausted = self.tries > 1 and self.waited_s > self._limit_s
         return not self.is_exhausted
+
+
+def _is_refused(request: Observed) -> bool:
+    """The application may rightly reject a repetition, as when a token is valid only once."""
+    return request.protocol == "http" and request.status.startswith("4")

@@ -51,7 +51,7 @@ class AttemptTrace:
     outcome: AttemptOutcome | None = None
     check: CheckResult = "passed"
     limits: Collection[str] = ()
-    server_obstacle: str = ""
+    obstacle: str = ""
 
     @classmethod
     def of(cls, attempt: SweepAttempt, finished: Finished) -> AttemptTrace:
@@ -73,7 +73,7 @@ class AttemptTrace:
             outcome=_outcome_of(attempt, finished),
             check=_check_result(attempt),
             limits=attempt.faults.limits,
-            server_obstacle=attempt.server_obstacle,
+            obstacle=attempt.obstacle,
         )
 
     @property

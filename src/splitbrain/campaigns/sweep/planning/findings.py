@@ -23,6 +23,7 @@ class Finished:
     waited_s: float = 0.0
     directory: str = ""
     failed_start: FailedStart | None = None
+    has_repeated_action: bool = False
 
 
 @dataclass

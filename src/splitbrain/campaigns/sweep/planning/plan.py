@@ -293,6 +293,12 @@ class SweepPlan:
         for schedule in self.remaining:
             if any((step.fault, step.point.name.callee) == kind for step in schedule.steps):
                 self._remove(schedule)
+        others = [fault for fault in self._settings.faults if fault != given_up.fault]
+        for entry in self.ledger.open_entries:
+            if entry.call.name.callee == kind[1] and not (
+                others and self._steps(entry, others)
+            ):
+                entry.treatment = Treatment.NO_FAULT
 
     def applicable_faults(self) -> set[str]:
         """Return the faults that could strike the test, whether or not they have been chosen."""

@@ -238,6 +238,7 @@ class Executor:
         waited_s = next((op.value.get("waited_s", 0) for op in checks), 0)
         finished = Finished(record, request.schedule, result.sentence, evidence, waited_s)
         finished.failed_start = attempt.failed_start
+        finished.has_repeated_action = attempt.has_repeated_action
         return Tried(attempt, AttemptTrace.of(attempt, finished))
 
     def stop(self) -> None:

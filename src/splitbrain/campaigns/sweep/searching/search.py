@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt
 from splitbrain.campaigns.sweep.calls import CLIENT, AttemptSchedule, Observed
@@ -32,6 +32,11 @@ from splitbrain.checkers.runs.attempts import NO_EFFECT
 from splitbrain.results.text import plural
 from splitbrain.results.verdict_layout import Label
 
+_NO_APPLICABLE_FAULT: Final = Reason(
+    "vacuous",
+    "none of the chosen faults applies to any call",
+    "choose more faults in nemesis (--nemesis)",
+)
 _T = TypeVar("_T")
 Steps = Generator[NextAttempt | AttemptBatch, Any, _T]
 """Receives a ``Tried`` for an attempt, which must run alone, and None once a batch has ended."""
@@ -68,11 +73,7 @@ class SweepSearch:
             return True
         self._conclude(is_complete=True)
         if not self._findings.gaps:
-            self._findings.obstacle = Reason(
-                "vacuous",
-                "none of the chosen faults applies to any call",
-                "choose more faults in nemesis (--nemesis)",
-            )
+            self._findings.obstacle = _NO_APPLICABLE_FAULT
         return False
 
     def sweep(self, is_parallel: Callable[[], bool]) -> Steps[None]:
@@ -219,6 +220,10 @@ class SweepSearch:
             )
         if not is_complete:
             return
+        if findings.spared and not (
+            findings.passed or findings.doubts or trials.settings.double
+        ):
+            findings.gaps.append(_NO_APPLICABLE_FAULT)
         if leaked := self._leaked_writes():
             findings.gaps.append(gaps.leak_gap(leaked))
         if not findings.doubts:

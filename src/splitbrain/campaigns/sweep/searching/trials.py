@@ -304,7 +304,7 @@ class SweepTrials:
 
     def _is_obstructed(self, trace: AttemptTrace) -> bool:
         is_undecided = trace.result in ("error", "missed")
-        return is_undecided and bool(trace.server_obstacle) and self.only is None
+        return is_undecided and bool(trace.obstacle) and self.only is None
 
     def _spare_server(self, trace: AttemptTrace) -> bool:
         """Give up a kind of fault at a server if the test prevents it. Return whether it does."""
@@ -312,7 +312,7 @@ class SweepTrials:
             return False
         (step,) = trace.schedule.steps
         self.plan.withdraw_at_server(step)
-        self.findings.spared[step.fault, step.point.name.callee] = trace.server_obstacle
+        self.findings.spared[step.fault, step.point.name.callee] = trace.obstacle
         return True
 
     def _around_action(self, trace: AttemptTrace) -> tuple[list[Observed], list[Observed]]:

@@ -36,6 +36,11 @@ def failure_remarks(
     yield Remark(Label.TESTED, f"{_history(failure, findings)} {effort_text(findings)}")
     if not findings.is_single:
         yield Remark(Label.UNTESTED, _remainder(failure, plan))
+    if failure.has_repeated_action:
+        text = (
+            "an action that has stored nothing may be repeated; if not, make it catch its error"
+        )
+        yield Remark(Label.ASSUMED, text)
     if start := failure.failed_start:
         yield Remark(
             Label.ASSUMED,

@@ -113,7 +113,7 @@ def _impossible(
     calls = [entry.call for entry in covered_calls(plan)]
     for (fault, server), reason in findings.spared.items():
         if fault in settings.faults:
-            yield Remark(Label.UNTESTED, f"{FAULT_NOUNS[fault][1]} of {server} ({reason})")
+            yield Remark(Label.UNTESTED, f"{FAULT_NOUNS[fault][1]} at {server} ({reason})")
     has_acks = any(LOST_ACK in call.errors for call in calls)
     if has_acks and REDELIVERY in settings.faults and REDELIVERY not in applicable:
         yield Remark(Label.UNTESTED, "redelivery out of order (the test needs two messages)")
