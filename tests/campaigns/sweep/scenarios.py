@@ -172,7 +172,8 @@ def test_excluded(sweep, cache):
 
 
 @pytest.mark.sweep(
-    REDIS, faults=["lost-reply", "late-request", "partition", "silent-partition"]
+    REDIS,
+    faults=["lost-reply", "late-request", "partition", "silent-partition", "server-restart"],
 )
 def test_client_keeps_the_gil(sweep):
     receive = ctypes.PyDLL(None).recv

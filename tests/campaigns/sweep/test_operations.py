@@ -140,7 +140,7 @@ def test_a_restart_keeps_the_users_that_a_setup_has_made(tmp_path):
     ("check", "reason"),
     [
         ("own.execute('SELECT 1')", "the test needs its own connection"),
-        ("list(own.notifies(timeout=0.1))", "the test subscribes there"),
+        ("list(own.notifies(timeout=0.1))", "the test may subscribe there"),
     ],
 )
 def test_a_test_that_depends_on_its_own_connection_is_not_blamed(tmp_path, check, reason):

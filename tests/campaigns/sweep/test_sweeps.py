@@ -66,14 +66,14 @@ def require(directory, expected, *options, **keywords):
 def test_each_kind_of_verdict_under_xdist(project):
     expected = {
         "retried_increment": "failure INVALID: the test failed after a lost reply\n.*INCRBY visits",
-        "single_increment": "VALID: the test passed with 6 faults at 1 call\n",
+        "single_increment": "VALID: the test passed with 7 faults at 1 call\n",
         "wrong_without_faults": "failure INVALID: the test failed without any fault",
         "broken_action": "failure UNKNOWN: without any fault, the test raised ZeroDivisionError",
         "no_call": "failure UNKNOWN: the test's actions caused no call",
         "no_time": "failure UNKNOWN: the time ran out before the first fault",
         "vanishing_call": "failure UNKNOWN: the fault lost-reply found no call",
         "flaky": "failure UNKNOWN: .* but passed when the attempt was repeated",
-        "slow_recovery": "VALID: .*untested +the faults kill, ",
+        "slow_recovery": "VALID: .*untested +dropped-request, .* data-loss .nemesis",
         "false_condition": "failure INVALID: .*the check returned 0",
         "skips_after_a_fault": "failure UNKNOWN: .*the test skipped itself",
         "fails_before_acting": "failure UNKNOWN: without any fault, the test raised",
@@ -83,7 +83,7 @@ def test_each_kind_of_verdict_under_xdist(project):
         "rare_write": "failure UNKNOWN: the call client->cache INCRBY b may write, but got no",
         "write_after_the_action": "failure UNKNOWN: the test's process made .* INCRBY b after",
         "excluded": "VALID: .*1 call .* exclude selects.*no call matched exclude 'client->db'",
-        "client_keeps_the_gil": "VALID: the test passed with 8 faults at 2 calls",
+        "client_keeps_the_gil": "VALID: .* 8 faults at 2 calls.*restarts at cache .the test keeps",
         "skipped": "skipped",
         "broken_service": "failure splitbrain: .*broken-1",
     }
@@ -93,7 +93,7 @@ def test_each_kind_of_verdict_under_xdist(project):
 @pytest.mark.deep
 def test_load_and_shared_state_do_not_change_the_verdict_of_parallel_attempts(project):
     expected = {
-        "correct": "VALID: the test passed with 17 faults at 3 calls\n.*2 at once.*growing.log",
+        "correct": "VALID: the test passed with 20 faults at 3 calls\n.*2 at once.*growing.log",
         "bug_that_a_copy_finds": "failure INVALID: .*INCRBY b +the reply was lost.*",
         "reordered_parameters[a]": "VALID: .*2 at once",
         "copy_crashes": "VALID: the test passed with 2 faults .*a copy was stopped",
@@ -118,8 +118,8 @@ def working_directory(pid):
 
 def test_a_verdict_names_its_depth_and_counts_what_lies_beyond(project):
     expected = {
-        "bug_at_a_read": "VALID: .*tested +the depth writes\n.*calls would add 9 .*-depth calls\n",
-        "only_reads": "VALID: the test passed with 5 faults at 1 call\n.*tested +the depth calls\n",
+        "bug_at_a_read": "VALID: .*tested +the depth writes\n.*calls would add 11 .*-depth calls\n",
+        "only_reads": "VALID: the test passed with 6 faults at 1 call\n.*tested +the depth calls\n",
     }
     require(project, expected, "--splitbrain-depth=writes", file="parallel.py")
 
@@ -132,7 +132,7 @@ def test_a_verdict_names_its_depth_and_counts_what_lies_beyond(project):
         re.DOTALL,
     )
     assert re.search(
-        r"the plan, by depth\n  detail +depth writes: 2 attempts, about \d+ s\n", done.stderr
+        r"the plan, by depth\n  detail +depth writes: 3 attempts, about \d+ s\n", done.stderr
     )
 
 
@@ -215,7 +215,7 @@ def test_the_command_sweeps_programs_in_any_language(project, action, verdict, c
     assert (json.loads(done.stdout)["verdict"], done.returncode) == (verdict, code)
     record = json.loads((project / "store/latest/sweep.json").read_text())
     struck = {fault["fault"] for each in record["attempts"] for fault in each.get("faults", ())}
-    for_programs = {"callee-kill", "graceful-stop"}
+    for_programs = {"callee-kill", "graceful-stop", "redelivery", "replica-lag", "sqlite-busy"}
     applicable = set(record["faults"]) - {*for_programs, *ERROR_FAULTS} | {"read-only"}
     assert struck == ({"lost-reply"} if code else applicable)
 
@@ -242,7 +242,7 @@ def test_the_command_estimates_its_cost_and_starts_copies(project):
     done = execute(project, "splitbrain", *arguments, "--dry-run")
     assert done.returncode == 0
     assert re.search(
-        r"writes: 4 attempts.*calls: 9 attempts.*\(3 attempts, ", done.stdout, re.DOTALL
+        r"writes: 4 attempts.*calls: 10 attempts.*\(3 attempts, ", done.stdout, re.DOTALL
     )
 
     done = execute(project, "splitbrain", *arguments, "--jobs=2", "--depth=writes", "--json")

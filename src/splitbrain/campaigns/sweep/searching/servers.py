@@ -11,8 +11,10 @@ from splitbrain.campaigns.sweep.calls import (
     CLIENT,
     DATA_LOSS,
     REPLICA_LAG,
+    RESTARTS,
     SERVER_FAULTS,
     SERVER_RESTART,
+    UNPARSED,
     ActionPoint,
     AttemptSchedule,
     FaultStep,
@@ -22,7 +24,7 @@ from splitbrain.campaigns.sweep.searching.trials import SweepTrials
 from splitbrain.errors import RequestError
 
 _PUSHES: Final = ("notification", "message", "invalidate", "deliver")
-_WATCHED: Final = "the test subscribes there, or declares a transient queue"
+_WATCHED: Final = "the test may subscribe there, or declares a transient queue"
 _UNSUITABLE: Final = "it has several nodes, or may not keep its data"
 
 
@@ -40,11 +42,12 @@ def plan_server_faults(
         _require_targets(trials.only, application)
     callees = {call.name.callee for call in last.traffic.calls if not call.is_file}
     servers = callees.intersection(trials.unkillable) - application.protected
-    watched = _watched_by_test(seen)
+    watched = _watched_by_test(seen) | _unparsed_preparations(last.traffic.early_calls)
     for name in sorted(servers):
         faults = _faults_of(application, name)
         if name in watched:
-            spared[SERVER_RESTART, name] = _WATCHED
+            for fault in (SERVER_RESTART, *RESTARTS.intersection(faults)):
+                spared[fault, name] = _WATCHED
             continue
         if SERVER_RESTART not in faults:
             spared[SERVER_RESTART, name] = _UNSUITABLE
@@ -55,7 +58,19 @@ def plan_server_faults(
     }
     preparations = (call for call in last.traffic.early_calls if call.is_observer)
     prepared = {call.name.callee for call in preparations if call.is_possible_write}
-    trials.plan.add_steps(_steps_between_actions(targets.servers, len(last.actions), prepared))
+    steps = _steps_between_actions(targets.servers, len(last.actions), prepared)
+    trials.plan.add_steps(step for step in steps if not _is_pointless(step, last))
+
+
+def _is_pointless(step: FaultStep, recording: SweepAttempt) -> bool:
+    """Whether a restart would precede the first use of a server that only the test calls."""
+    traffic, server = recording.traffic, step.point.name.callee
+    earlier_calls = [
+        *traffic.early_calls,
+        *(call for call in traffic.calls if call.node != CLIENT),
+    ]
+    is_used = any(call.name.callee == server for call in earlier_calls)
+    return step == FaultStep(SERVER_RESTART, ActionPoint.of(server, 1)) and not is_used
 
 
 def _faults_of(application: SweptApplication, name: str) -> Collection[str]:
@@ -92,6 +107,15 @@ def _watched_by_test(calls: Sequence[Observed]) -> set[str]:
         if call.node == CLIENT and (is_transient or _is_pushed(call)):
             servers.add(call.name.callee)
     return servers
+
+
+def _unparsed_preparations(early_calls: Sequence[Observed]) -> set[str]:
+    """Return the servers at which the test may have subscribed, in a protocol that is not parsed."""
+    return {
+        call.name.callee
+        for call in early_calls
+        if call.node == CLIENT and call.protocol in UNPARSED
+    }
 
 
 def _steps_between_actions(

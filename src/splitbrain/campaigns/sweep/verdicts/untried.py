@@ -17,6 +17,7 @@ from splitbrain.campaigns.sweep.calls import (
     AttemptSchedule,
 )
 from splitbrain.campaigns.sweep.planning.findings import SweepFindings
+from splitbrain.campaigns.sweep.planning.ledger import CallEntry
 from splitbrain.campaigns.sweep.planning.plan import SweepPlan
 from splitbrain.campaigns.sweep.remarks import OMITTED, Remark
 from splitbrain.campaigns.sweep.settings import SweepSettings
@@ -123,11 +124,20 @@ def _impossible(
         )
     if plan.storing and not findings.has_disks:
         yield Remark(Label.UNTESTED, "disk faults, which need a stack", OMITTED)
-    if DATA_LOSS in settings.faults and DATA_LOSS not in applicable:
+    if WEBHOOK_REDELIVERY in settings.faults and any(map(_lacks_copy, plan.ledger.entries)):
+        text = "the repetition of requests with HTTP/2, an Expect header or over 64 KB"
+        yield Remark(Label.UNTESTED, text)
+    absent = set(settings.faults) - applicable - {fault for fault, _ in findings.spared}
+    if DATA_LOSS in absent:
         yield Remark(
             Label.WARNING, f"{DATA_LOSS} was never injected; it needs a cache or a broker"
         )
-    is_webhook_missing = WEBHOOK_REDELIVERY in set(settings.faults) - applicable
-    if is_webhook_missing and findings.has_check:
-        text = "it needs an action that writes with HTTP/1, and a body of at most 64 KB"
-        yield Remark(Label.WARNING, f"{WEBHOOK_REDELIVERY} was never injected; {text}")
+    if WEBHOOK_REDELIVERY in absent and findings.has_check:
+        text = f"{WEBHOOK_REDELIVERY} was never injected; no action made a write that it can repeat"
+        yield Remark(Label.WARNING, text)
+
+
+def _lacks_copy(entry: CallEntry) -> bool:
+    call = entry.call
+    is_webhook = call.node == CLIENT and call.protocol == "http" and call.has_effect
+    return is_webhook and not (call.is_repeatable or call.is_observer)
