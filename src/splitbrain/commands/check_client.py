@@ -17,9 +17,14 @@ if TYPE_CHECKING:
     from splitbrain.runner.request import Request
 
 _SETTINGS: Final = ("client_program", "endpoints", "compose", "containers", "on", "options")
-_WORKLOADS: Final = ("register", "set", "append", "kafka")
-"""Their checkers name a write, a cas, a transaction and a send that failed but took effect."""
-_RUN: Final = {"time_limit": 10.0, "nemesis_interval": 2.0, "concurrency": 15}
+_WORKLOADS: Final = ("register", "set", "append", "kafka", "queue", "g-counter", "lock")
+"""Their checkers detect each kind of change that failed but took effect."""
+_RUN: Final = {"time_limit": 10.0, "concurrency": 15}
+_LOST_REPLIES: Final = tuple(
+    (start_s, start_s + 2, "lost-reply", {"share": 0.3, "after_ms": 50})
+    for start_s in (1, 4, 7)
+)
+"""A retry confirms the fault only if it took ``after_ms``, so this is as short as possible."""
 
 
 def _cluster_settings(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -72,21 +77,21 @@ def command(store: Path, **arguments: Any) -> None:
         for name, value in arguments.items()
         if source_of(name) is not click.core.ParameterSource.DEFAULT
     }
-    options = (*arguments["options"], "check-client-replies=true")
     codes = []
-    requests = _requests({**_RUN, **given, "options": options})
+    requests = _requests({**_RUN, **given})
     operations = ", ".join(OperationOptions.of(requests[0].spec).client_operations)
     click.echo(f"the client program declares: {operations}")
     for request in requests:
         spec = request.spec
-        faults = "with the fault lost-reply" if spec.nemesis else "without faults"
-        click.echo(f"checking its replies, and then {spec.workload} {faults}")
+        faults = "with the fault lost-reply" if spec.schedule else "without faults"
+        replies = "its replies, and then " if request is requests[0] else ""
+        click.echo(f"checking {replies}{spec.workload} {faults}")
         result = request.run(request.test(spec.seed), store=store)
         print_finished(result)
         codes.append(result.exit_code)
         if result.invalid or result.interrupted:
             break
-    if not any(codes) and not requests[0].spec.nemesis:
+    if not any(codes) and not requests[0].spec.schedule:
         click.echo(
             "UNKNOWN: the error codes of a client in a container cannot be checked. Check the "
             "program on this machine, without client-service"
@@ -96,13 +101,15 @@ def command(store: Path, **arguments: Any) -> None:
 
 
 def _requests(settings: Mapping[str, Any]) -> list[Request]:
-    """Return a test for each of the workloads that the program can run."""
+    """Return a test for each workload that the program can run. The first checks its replies."""
     from splitbrain.errors import Unsupported
 
-    requests, errors = [], []
+    requests: list[Request] = []
+    errors = []
     for workload in _WORKLOADS:
+        options = (*settings.get("options", ()), f"check-client-replies={not requests}")
         try:
-            requests.append(_request({**settings, "workload": workload}))
+            requests.append(_request({**settings, "workload": workload, "options": options}))
         except Unsupported as error:
             errors.append(error)
     if not requests:
@@ -117,4 +124,4 @@ def _request(settings: Mapping[str, Any]) -> Request:
     calm = Request(settings, choose_substrate=chooses)
     if not calm.test(calm.spec.seed).system.driver.proxied:  # a client in a container
         return calm
-    return Request({**settings, "nemesis": "lost-reply"}, choose_substrate=chooses)
+    return Request({**settings, "faults": _LOST_REPLIES}, choose_substrate=chooses)

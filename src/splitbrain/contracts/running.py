@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from splitbrain.contracts.replicas import ReplicaReader
 from splitbrain.contracts.testbed import Program
@@ -13,6 +13,18 @@ Opener = Callable[[str], Awaitable[Any]]
 """Opens a session that prefers a node."""
 
 
+class ProgramClients(NamedTuple):
+    """The client program of a run.
+
+    Attributes:
+        stop: stops the processes that wait for another session.
+        check: checks the program on a ready cluster, if the test requests that.
+    """
+
+    stop: Callable[[], Awaitable[None]]
+    check: Callable[[], Awaitable[None]] | None = None
+
+
 class RunningSystem:
     """The base class of started systems. The defaults report that nothing is known.
 
@@ -20,11 +32,13 @@ class RunningSystem:
         openers: the opener of each vocabulary. It is also an attribute, as in ``running.kv(node)``.
         has_leader_per_shard: see ``Server.sharded``.
         leader_poll_s: the time between two calls of ``primaries`` that only record the leader.
+        program_clients: set if the sessions are those of a client program.
     """
 
     openers: Mapping[str, Opener] = {}
     has_leader_per_shard = False
     leader_poll_s = 0.25
+    program_clients: ProgramClients | None = None
 
     def __getattr__(self, vocabulary: str) -> Opener:
         if vocabulary in self.openers:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Collection, Coroutine
+from collections.abc import Collection, Coroutine, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
@@ -52,6 +52,15 @@ def start_task(work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
 def _raise_exception(task: asyncio.Task[Any]) -> None:
     if not task.cancelled():
         task.result()
+
+
+async def run_all(works: Iterable[Coroutine[Any, Any, Any]]) -> None:
+    """Run coroutines concurrently. The first exception ends the others, and is raised unwrapped."""
+    tasks = list(map(asyncio.create_task, works))
+    try:
+        await asyncio.gather(*tasks)
+    finally:
+        await end_tasks(tasks)
 
 
 async def end_tasks(tasks: Collection[asyncio.Task[Any]]) -> None:

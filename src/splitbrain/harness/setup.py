@@ -27,7 +27,7 @@ from splitbrain.contracts.substrate_capabilities import (
 from splitbrain.contracts.system import election_s_of, longest_op_timeout_s
 from splitbrain.contracts.test import FaultPackage, Nemesis, Recorder, RunContext, Test
 from splitbrain.contracts.testbed import RunInfo, Testbed
-from splitbrain.env.tasks import end_tasks
+from splitbrain.env.tasks import end_tasks, run_all
 from splitbrain.errors import (
     CannotError,
     HarnessError,
@@ -213,6 +213,8 @@ class Setup:
             if provides(testbed, RelaysClients) and (cause := testbed.relay_problem()):
                 raise HostError(f"{cause}. {testbed.relay_advice}") from exc
             raise
+        if (program := self.running.program_clients) and program.check:
+            await _until_stop(program.check(), stop)
         await self._record_server()
         await self._record_settings()
         polls_leaders = capabilities_of(test.system).polls_leaders
@@ -296,7 +298,11 @@ class Setup:
             )
             self.clients.append(worker)
             workers[thread] = worker
-            await self._open_client(worker)
+            # A plugin's clients may depend on this order. The first client may create a schema.
+            if thread == 0 or not self.running.program_clients:
+                await self._open_client(worker)
+        if self.running.program_clients:
+            await run_all(map(self._open_client, self.clients[1:]))
         for worker in self.clients[: len(nodes)]:
             if worker.client is not None:
                 await self._run_step(f"client setup on {worker.node}", worker.client.setup())
@@ -430,8 +436,11 @@ class Setup:
         clients = [worker.client for worker in self.clients if worker.client is not None]
         if clients:
             await self._clean_up("the cleanup of the workload's client", clients[0].teardown)
-        for worker in self.clients:
-            await worker.close()
+        if self.running.program_clients:
+            await run_all(worker.close() for worker in self.clients)
+        else:
+            for worker in self.clients:
+                await worker.close()
 
     async def probes(self) -> dict[str, int]:
         """Return the system's counters, such as how often each seeded bug's code ran."""
@@ -469,6 +478,8 @@ class Setup:
             )
         if self._system_started:
             await self._clean_up("stopping the system", self.running.stop, 2 * _STEP_TIMEOUT_S)
+            if program := self.running.program_clients:
+                await self._clean_up("stopping the client program", program.stop)
 
 
 def _reason(error: Exception, limit_s: float) -> str:

@@ -411,6 +411,7 @@ def parts_of(spec: TestSpec, catalog: Catalog) -> Parts:
 def make_workload(spec: TestSpec, catalog: Catalog) -> Workload:
     """Create the spec's workload, including the final checks that the spec requests."""
     from splitbrain.runner.client_state import with_client_state  # imports the checkers
+    from splitbrain.systems.client_program.client_adapter import with_program_answers
 
     spec = catalog.scoped(spec)
     workload: Workload = _make(
@@ -429,7 +430,7 @@ def make_workload(spec: TestSpec, catalog: Catalog) -> Workload:
     for check in dict.fromkeys(RunOptions.of(spec).check):
         if check != NO_CHECK and check in _CHECKS:
             workload = _CHECKS[check](workload, spec)
-    return workload
+    return with_program_answers(workload, spec)
 
 
 def _may_inherit_witness_keys(workload: Workload) -> bool:

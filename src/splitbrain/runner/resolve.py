@@ -85,7 +85,8 @@ from splitbrain.substrates.sim.python.options import (
     PythonOptions,
 )
 from splitbrain.systems.binaries import binaries_of, missing_binaries
-from splitbrain.systems.client_program.operations import require_declared
+from splitbrain.systems.client_program.command import has_client_program
+from splitbrain.systems.client_program.operations import require_operations
 from splitbrain.systems.endpoints import Endpoint
 from splitbrain.systems.lifecycle import start_system, validate_system
 from splitbrain.systems.requirements import impossible_faults, reject_missing_methods
@@ -313,7 +314,8 @@ def _require_operations(
             setting="workload",
         )
     reject_missing_methods(system, workload)
-    require_declared(spec, workload)
+    if has_client_program(spec):
+        require_operations(spec, workload)
 
 
 def check_options(spec: TestSpec, catalog: Catalog) -> None:
@@ -479,8 +481,16 @@ def _workloads_for(spec: TestSpec, system: SystemUnderTest, catalog: Catalog) ->
     for name in catalog.workloads:
         bare_spec = TestSpec(workload=name, system=spec.system, load=spec.load)
         try:
-            workload = make_workload(bare_spec, catalog)
-        except SplitbrainError:  # the workload requires options
+            if has_client_program(spec):
+                vocabulary = name if name in system.vocabularies else ""
+                own_spec = msgspec.structs.replace(
+                    spec, workload=name, vocabulary=vocabulary, level=""
+                )
+                workload = make_workload(own_spec, catalog)
+                require_operations(own_spec, workload)
+            else:
+                workload = make_workload(bare_spec, catalog)
+        except SplitbrainError:  # the workload requires options, or the program cannot run it
             continue
         if {name, workload.extension or workload.vocabulary} & system.vocabularies:
             yield name

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from splitbrain.contracts.capabilities import SelfManaged
 from splitbrain.contracts.confinement import ConfinesClients
-from splitbrain.contracts.running import RunningSystem
+from splitbrain.contracts.running import ProgramClients, RunningSystem
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.substrate_capabilities import provides
 from splitbrain.contracts.system import SystemUnderTest
@@ -43,7 +43,10 @@ async def start_system(
     """Start the system on every node, without waiting for it to become ready."""
     uses_program = has_client_program(spec)
     if uses_program and spec.has_endpoints:
-        return DeployedCluster(system, spec, testbed, client_adapter.ProgramDeployment)
+        cluster = DeployedCluster(system, spec, testbed, client_adapter.ProgramDeployment)
+        assert isinstance(cluster.deployment, client_adapter.ProgramDeployment)
+        cluster.program_clients = cluster.deployment.program_clients()
+        return cluster
     if provides(testbed, ConfinesClients):
         is_in_process = isinstance(system, SelfManaged) or not issubclass(
             system.Deployment, client_adapter.ServedByProgram
@@ -57,5 +60,17 @@ async def start_system(
             cluster.leader_poll_s = cluster.deployment.leader_poll_s
         await cluster.launch()
     if uses_program:
-        running.openers = client_adapter.NodeClients(system, spec, testbed).openers
+        _replace_clients(running, system, spec, testbed)
     return running
+
+
+def _replace_clients(
+    running: RunningSystem, system: SystemUnderTest, spec: TestSpec, testbed: Testbed
+) -> None:
+    deployment = running.deployment if isinstance(running, DeployedCluster) else None
+    if isinstance(deployment, client_adapter.ServedByProgram):
+        clients, running.program_clients = deployment.clients, deployment.program_clients()
+    else:
+        clients = client_adapter.NodeClients(system, spec, testbed)
+        running.program_clients = ProgramClients(clients.stop)
+    running.openers = clients.openers

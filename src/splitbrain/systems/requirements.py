@@ -86,7 +86,8 @@ def _validate_endpoints(
             f"system {system.name!r} cannot be used with --endpoints, because it could not "
             "delete the test's data. Define the method drop_namespace(self) in its Deployment."
         )
-    if spec.vocabulary == "rpc" and spec.workload in _KEYLESS_WORKLOADS and not has_namespace:
+    is_keyless = spec.workload in _KEYLESS_WORKLOADS and not has_client_program(spec)
+    if spec.vocabulary == "rpc" and is_keyless and not has_namespace:
         raise Unsupported(
             f"the workload {spec.workload!r} would change existing data, because its requests have "
             "no key that could take the run's prefix. Define create_namespace and drop_namespace "

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import copy
 from collections.abc import Mapping
-from functools import partial
+from functools import cached_property, partial
 from itertools import cycle
 from typing import Any, Final
 
@@ -16,12 +16,14 @@ from splitbrain.contracts.confinement import ConfinesClients
 from splitbrain.contracts.declarations import FaultModel, Server, Timeouts
 from splitbrain.contracts.deployment import Deployment
 from splitbrain.contracts.evidence import Evidence, call_explain
-from splitbrain.contracts.running import Opener
+from splitbrain.contracts.running import Opener, ProgramClients
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.substrate_capabilities import HasRunInfo, provides
 from splitbrain.contracts.system import SystemUnderTest, op_timeout_of
 from splitbrain.contracts.testbed import Inhabited, Links, Node, Program, Testbed
+from splitbrain.contracts.workload import Workload
+from splitbrain.env.tasks import run_all
 from splitbrain.errors import (
     Definite,
     HostError,
@@ -37,30 +39,40 @@ from splitbrain.systems.client_program.command import (
     has_client_program,
 )
 from splitbrain.systems.client_program.conformance import ClientCheck
+from splitbrain.systems.client_program.objects import CounterSession, LockSession, QueueSession
 from splitbrain.systems.client_program.operations import vocabularies_of
 from splitbrain.systems.client_program.process import (
-    ClientProcess,
     Clients,
+    Connection,
     KvSession,
     LogSession,
     TxnSession,
 )
-from splitbrain.systems.common.sessions import closing
+from splitbrain.systems.client_program.readiness import why_unserved
 from splitbrain.systems.jsonlines import Ask
 from splitbrain.systems.written_keys import LOG_WRITES, TrackedSession, delete_keys
 
-_WHOLE_TRANSACTIONS: Final = frozenset({"append", "wr", "mini"})
-"""Workloads whose transactions fit in one request, because no write depends on a read."""
+_SESSIONS: Final[Mapping[str, Any]] = {
+    "kv": KvSession,
+    "txn": TxnSession,
+    "kafka": LogSession,
+    "lock": LockSession,
+    "queue": QueueSession,
+    "rpc": CounterSession,
+}
 _READ_PAUSE_S: Final = 0.1
 _MISTAKES: Final = {
     **dict.fromkeys(
-        ("failed-write-visible", "aborted-read", "G1a"),
+        ("failed-write-visible", "aborted-read", "G1a", "dirty-update"),
         "the client program replied that a write had no effect, but it had one. Unless the server "
         "guarantees that for this error, reply with code 13 (outcome unknown)",
     ),
     "garbage-read": "the client program may have changed a value or its JSON type. To rule that "
     "out, run 'splitbrain check-client'",
 }
+_LEASES: Final = (
+    "if the lock has a lease, the lease may have expired while a fault delayed its holder"
+)
 
 
 class ProgramDeployment(Deployment):
@@ -69,11 +81,11 @@ class ProgramDeployment(Deployment):
     routes_connections = True
 
     def __init__(self) -> None:
-        self._clients = Clients(argv_of(self.spec), self.timeout_s)
+        self._clients = Clients(argv_of(self.spec), self.timeout_s, spec=self.spec)
         self._written_keys: set[str] = set()
         self._cleanup_nodes = cycle(self.spec.nodes)  # a repeated cleanup tries the next node
 
-    async def _open(self, node: str) -> tuple[ClientProcess, Ask]:
+    async def _open(self, node: str) -> tuple[Connection, Ask]:
         return await self._clients.open(
             node, {name: self.address(name) for name in self.spec.nodes}
         )
@@ -86,15 +98,18 @@ class ProgramDeployment(Deployment):
                 raise HostError(
                     f"the client program cannot connect to {address}: {error}"
                 ) from None
-        await ClientCheck(self, self._open, self.namespace, self._written_keys).run()
+
+    def program_clients(self) -> ProgramClients:
+        check = ClientCheck(self, self._open, self.namespace, self._written_keys)
+        return ProgramClients(self._clients.stop, check.run)
 
     async def open_session(self, node: str, vocabulary: str) -> Any:
-        if vocabulary == "txn":
-            return TxnSession(*await self._open(node), self.namespace, self._written_keys)
-        if vocabulary == "kafka":
-            session = LogSession(*await self._open(node))
-            return TrackedSession(session, self._written_keys, LOG_WRITES)
-        return TrackedSession(KvSession(*await self._open(node)), self._written_keys)
+        kind, opened = _SESSIONS[vocabulary], await self._open(node)
+        if kind is KvSession:
+            return TrackedSession(KvSession(*opened), self._written_keys)
+        if kind is LogSession:
+            return TrackedSession(LogSession(*opened), self._written_keys, LOG_WRITES)
+        return kind(*opened, self.namespace, self._written_keys)
 
     async def drop_namespace(self) -> None:
         if self._written_keys:
@@ -105,36 +120,32 @@ class ProgramDeployment(Deployment):
 class ServedByProgram(Deployment):
     """Nodes that have no client other than the program, which therefore shows when they are ready."""
 
+    @cached_property
+    def clients(self) -> NodeClients:
+        return NodeClients(self.system, self.spec, self.testbed)
+
+    def program_clients(self) -> ProgramClients:
+        check = ClientCheck(self, self.clients.open, self.clients.prefix, set())
+        return ProgramClients(self.clients.stop, check.run)
+
     async def wait_ready(self) -> None:
-        """Wait for a read through each node, because a port opens before there is a leader."""
-        clients = NodeClients(self.system, self.spec, self.testbed)
         for node in self.spec.nodes:
             await self.wait_until(
                 partial(self.is_ready, node), f"{node} at {self.address(node)}"
             )
-        if self.spec.vocabulary in ("kv", "txn"):
-            for node in self.spec.nodes:
-                await self.wait_until(partial(self._can_read, clients, node))
-        await ClientCheck(self, clients.open, clients.prefix, set()).run()
+        # Starting a program for each node during the election would only slow the servers down.
+        first, *others = (partial(self._serves, node) for node in self.spec.nodes)
+        await self.wait_until(first)
+        await run_all(map(self.wait_until, others))
 
-    async def _can_read(self, clients: NodeClients, node: str) -> bool:
-        try:
-            async with closing(await clients.openers[self.spec.vocabulary](node)) as session:
-                if isinstance(session, KvSession):
-                    await session.get("ready")
-                else:
-                    await session.do([["r", f"{clients.prefix}ready", None]])
-        except (Definite, Undetermined) as error:
-            rule = "reply with error 20, and follow any redirect to the leader"
-            if error.code == "timeout":
-                rule = "flush its output after each reply"
-            self._awaited = (
-                f"a read of an absent key through {node} failed with '{error}'. If the server "
-                f"works, note that the client program must {rule}"
-            )
+    async def _serves(self, node: str) -> bool:
+        clients = self.clients
+        if problem := await why_unserved(
+            clients.open, node, self.spec.vocabulary, clients.prefix
+        ):
+            self._awaited = problem
             await asyncio.sleep(_READ_PAUSE_S)
-            return False
-        return True
+        return not problem
 
 
 class AnyServers(SystemUnderTest):
@@ -189,10 +200,24 @@ def with_client_program(system: SystemUnderTest, spec: TestSpec) -> SystemUnderT
             proxied=not docker.client_service,
             retries=(),
         ),
-        consistency=lambda spec: system.consistency(spec) or "strong-serializable",
+        consistency=partial(_consistency, system),
         explain=partial(_explain, system),
     )
     return described
+
+
+def _consistency(system: SystemUnderTest, spec: TestSpec) -> str:
+    if spec.vocabulary != "queue":
+        return system.consistency(spec) or "strong-serializable"
+    own = system.consistency(spec) if "queue" in system.vocabularies else ""
+    return ClientProgramOptions.of(spec).queue_guarantee or own or "fifo"
+
+
+def with_program_answers(workload: Workload, spec: TestSpec) -> Workload:
+    """Count a conflict as a response, because a program may build any request from several."""
+    if not has_client_program(spec):
+        return workload
+    return replace(workload, answers=frozenset({*workload.answers, "write-conflict"}))
 
 
 def _explain(
@@ -208,6 +233,8 @@ def _explain(
         explanation = system.explain(spec, kind, settings)
     else:
         explanation = call_explain(system.explain, spec, kind, settings, evidence)
+    if kind == "two-holders" and not explanation and spec.fault_names:
+        return _LEASES
     return explanation or _MISTAKES.get(kind, "")
 
 
@@ -229,36 +256,36 @@ class NodeClients:
             system.driver.login,
             confining,
             is_in_container=bool(docker.client_service),
+            spec=spec,
         )
+        self.stop = self._clients.stop
         self._testbed = testbed
         self.prefix = testbed.key_prefix if provides(testbed, Inhabited) else ""
         self.openers: Mapping[str, Opener] = {
-            "kv": partial(self._session, KvSession),
-            "txn": partial(self._session, TxnSession),
-            "kafka": partial(self._session, LogSession),
+            vocabulary: partial(self._session, kind) for vocabulary, kind in _SESSIONS.items()
         }
 
-    async def open(self, node: str) -> tuple[ClientProcess, Ask]:
+    async def open(self, node: str) -> tuple[Connection, Ask]:
         addresses = {name: self._testbed.client_address(name) for name in self._testbed.nodes}
         return await self._clients.open(node, addresses)
 
-    async def _session(self, kind: type[KvSession | TxnSession | LogSession], node: str) -> Any:
+    async def _session(self, kind: Any, node: str) -> Any:
         return kind(*await self.open(node), self.prefix)
 
 
 def reject_program_options(spec: TestSpec) -> None:
     """Raise RequestError if a test without a client program has an option for one."""
-    for name in ("client-operations", "client-service", "check-client-replies"):
+    for name in ("client-operations", "client-service", *ClientProgramOptions.declarations()):
         if name in spec.builtin_options:
             raise RequestError(f"option {name} requires --client-program", option=name)
 
 
 def validate_program(system: SystemUnderTest, spec: TestSpec) -> None:
-    """Reject a program that cannot be executed, and workloads that a program cannot run.
+    """Reject a program that cannot be executed or checked.
 
     Raises:
         RequestError: the program does not exist.
-        Unsupported: the workload has transactions whose writes depend on their reads.
+        Unsupported: the nodes are simulated.
     """
     argv_of(spec)
     if spec.is_simulated:
@@ -267,15 +294,6 @@ def validate_program(system: SystemUnderTest, spec: TestSpec) -> None:
         )
     if ClientProgramOptions.of(spec).check_client_replies:
         _require_checkable(system, spec)
-    is_bundled = not any(path.endswith(".py") for path in spec.load)
-    if spec.vocabulary == "txn" and spec.workload not in _WHOLE_TRANSACTIONS and is_bundled:
-        raise Unsupported(
-            f"a client program cannot run the workload {spec.workload!r}. The program "
-            "receives each transaction as one request, but this workload's writes depend "
-            "on reads in the same transaction. Supported transactional workloads: "
-            f"{', '.join(sorted(_WHOLE_TRANSACTIONS))}",
-            setting="workload",
-        )
 
 
 def _require_checkable(system: SystemUnderTest, spec: TestSpec) -> None:

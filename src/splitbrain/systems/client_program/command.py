@@ -6,11 +6,12 @@ import functools
 import os
 import shlex
 import shutil
+from typing import Final, Literal
 
 from msgspec.structs import replace
 
 from splitbrain.contracts.clients import OperationOptions
-from splitbrain.contracts.option import Options, option
+from splitbrain.contracts.option import NUMBER_MAX, Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.substrates.docker import client_service
@@ -18,7 +19,13 @@ from splitbrain.substrates.docker.compose.client_access import before_copy
 from splitbrain.substrates.docker.compose.cluster_file import cluster_file
 from splitbrain.substrates.docker.compose.config import Project
 from splitbrain.substrates.docker.options import DockerOptions
-from splitbrain.systems.client_program.operations import declared_in, first_line_of
+from splitbrain.systems.client_program.operations import (
+    DryStart,
+    declared_in,
+    start_without_input,
+)
+
+_EXPENSIVE_CPU_S: Final = 0.2
 
 
 class ClientProgramOptions(Options, owner="client-program"):
@@ -31,6 +38,18 @@ class ClientProgramOptions(Options, owner="client-program"):
         False,
         "Before the test, send the client program requests whose replies are known, and stop if "
         "one is wrong. 'splitbrain check-client' sets this.",
+    )
+    check_client_seconds: float = option(
+        300,
+        "Seconds that check-client-replies may take, after the system has become ready.",
+        between=(0.001, NUMBER_MAX),
+    )
+    queue_guarantee: Literal["linearizable", "fifo", "exactly-once", "at-least-once"] | None = (
+        option(
+            None,
+            "What the queues of a client program guarantee. The default is fifo, or the guarantee "
+            "of the system's own queues.",
+        )
     )
 
 
@@ -66,37 +85,45 @@ def with_declared_operations(spec: TestSpec) -> TestSpec:
     is_taken = not names.isdisjoint((*spec.options, *spec.shadowed_options))
     if is_taken or not has_client_program(spec) or spec.is_simulated:
         return spec
-    argv = tuple(argv_of(spec))
-    docker = DockerOptions.of(spec)
-    if docker.is_copy and not docker.client_service:
-        project = cluster_file(docker).project
-        line = _first_line_before_copy(
-            project, argv, _file_versions(argv), is_confined=docker.confine_clients
-        )
-    elif not docker.client_service:
-        line = _first_line(argv, _file_versions(argv))
-    elif docker.is_copy:
-        line = client_service.first_line_in_image(docker, argv)
-    else:
-        line = _first_line((*client_service.exec_argv(docker, ""), *argv), ())
-    if operations := declared_in(line):
+    if operations := declared_in(_dry_start(spec).line):
         declared = OperationOptions.named(client_operations=",".join(operations))
         return replace(spec, options={**spec.options, **declared})
     return spec
 
 
+def has_expensive_clients(spec: TestSpec) -> bool:
+    """Whether the test's client program needs so much CPU time to start that few should be used."""
+    is_started = has_client_program(spec) and not spec.is_simulated
+    return is_started and _dry_start(spec).cpu_s > _EXPENSIVE_CPU_S
+
+
+def _dry_start(spec: TestSpec) -> DryStart:
+    argv = tuple(argv_of(spec))
+    docker = DockerOptions.of(spec)
+    if docker.is_copy and not docker.client_service:
+        project = cluster_file(docker).project
+        return _start_before_copy(
+            project, argv, _file_versions(argv), is_confined=docker.confine_clients
+        )
+    if not docker.client_service:
+        return _start(argv, _file_versions(argv))
+    if docker.is_copy:
+        return DryStart(client_service.first_line_in_image(docker, argv))
+    return _start((*client_service.exec_argv(docker, ""), *argv), ())
+
+
 @functools.cache
-def _first_line(argv: tuple[str, ...], _versions: tuple[int, ...]) -> bytes:
+def _start(argv: tuple[str, ...], _versions: tuple[int, ...]) -> DryStart:
     """A hunt creates hundreds of specs, so a program is started again only if it has changed."""
-    return first_line_of(argv)
+    return start_without_input(argv)
 
 
 @functools.cache
-def _first_line_before_copy(
+def _start_before_copy(
     project: Project, argv: tuple[str, ...], _versions: tuple[int, ...], *, is_confined: bool
-) -> bytes:
+) -> DryStart:
     with before_copy(project, argv, is_enabled=is_confined) as command:
-        return first_line_of(command)
+        return start_without_input(command)
 
 
 def _file_versions(argv: tuple[str, ...]) -> tuple[int, ...]:

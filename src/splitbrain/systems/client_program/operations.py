@@ -12,28 +12,52 @@ import os
 import select
 import signal
 import subprocess
+import time
 from collections.abc import Collection, Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from splitbrain.contracts.clients import OperationOptions
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.workload import Workload
+from splitbrain.contracts.workload import METHODS, Workload
 from splitbrain.errors import RequestError, UnknownName, Unsupported
 
-_VOCABULARIES: Final[Mapping[str, tuple[str, ...]]] = {
+_ASSUMED: Final[Mapping[str, tuple[str, ...]]] = {
     "kv": ("read", "write", "cas", "delete"),
     "txn": ("txn",),
     "kafka": ("send", "poll", "commit_offsets", "list_committed_offsets"),
 }
-_OPERATIONS: Final = tuple(name for names in _VOCABULARIES.values() for name in names)
+"""The vocabularies that a program may have without declaring its operations."""
+_VOCABULARIES: Final[Mapping[str, tuple[str, ...]]] = {
+    **_ASSUMED,
+    "lock": ("acquire", "release"),
+    "queue": ("enqueue", "dequeue"),
+    "rpc": ("increment", "decrement", "read_counter"),
+}
+_OPERATIONS: Final = (*(name for names in _VOCABULARIES.values() for name in names), "close")
 _OPERATION_OF_METHOD: Final = {
     "get": "read",
     "put": "write",
     "commit_offset": "commit_offsets",
     "committed_offset": "list_committed_offsets",
+    "drain": "dequeue",
 }
+COUNTERS: Final[Mapping[str, tuple[str, ...]]] = {
+    "g-counter": ("increment", "read_counter"),
+    "pn-counter": ("increment", "decrement", "read_counter"),
+}
+"""The only workloads of the ``rpc`` vocabulary that a program can run, and their operations."""
+_WHOLE_TRANSACTIONS: Final = frozenset({"append", "wr", "mini"})
+"""Workloads whose transactions fit in one request, because no write depends on a read."""
 _FIRST_LINE_S: Final = 20.0
+_EXIT_S: Final = 2.0
 _LINE_BYTES_MAX: Final = 4096
+
+
+class DryStart(NamedTuple):
+    """The first line that a program printed without any input, and the CPU time that it used."""
+
+    line: bytes = b""
+    cpu_s: float = 0.0
 
 
 def declared_in(line: bytes) -> tuple[str, ...]:
@@ -67,8 +91,8 @@ def _check_names(operations: Collection[object]) -> None:
             raise UnknownName("operation of the client program", str(name), _OPERATIONS)
 
 
-def first_line_of(argv: Sequence[str]) -> bytes:
-    """Start a program without input, and return the first line that it prints in time, if any."""
+def start_without_input(argv: Sequence[str]) -> DryStart:
+    """Run a program until it exits, or has had enough time to print a line and to exit."""
     try:
         process = subprocess.Popen(  # the user's own command
             argv,
@@ -79,26 +103,38 @@ def first_line_of(argv: Sequence[str]) -> bytes:
             bufsize=0,
         )
     except OSError:  # the run reports this, with its cause
-        return b""
-    output = b""
+        return DryStart()
     with process:
         assert process.stdout is not None
         try:
-            while b"\n" not in output and len(output) < _LINE_BYTES_MAX:
-                is_readable, _, _ = select.select([process.stdout], [], [], _FIRST_LINE_S)
-                data = process.stdout.read(_LINE_BYTES_MAX) if is_readable else b""
-                if not data:
-                    break
-                output += data
+            output = _read(process.stdout.fileno(), _FIRST_LINE_S, until=b"\n")
+            _read(process.stdout.fileno(), _EXIT_S if output else 0.0, until=None)
         finally:
             with contextlib.suppress(OSError):
                 os.killpg(process.pid, signal.SIGKILL)
-    return output.partition(b"\n")[0]
+        _, status, usage = os.wait4(process.pid, 0)
+        process.returncode = os.waitstatus_to_exitcode(status)
+    return DryStart(output.partition(b"\n")[0], usage.ru_utime + usage.ru_stime)
+
+
+def _read(descriptor: int, limit_s: float, *, until: bytes | None) -> bytes:
+    output, deadline_s = b"", time.monotonic() + limit_s
+    while len(output) < _LINE_BYTES_MAX and not (until and until in output):
+        is_readable, _, _ = select.select(
+            [descriptor], [], [], max(0.0, deadline_s - time.monotonic())
+        )
+        data = os.read(descriptor, _LINE_BYTES_MAX) if is_readable else b""
+        if not data:
+            break
+        output += data
+    return output
 
 
 def vocabularies_of(spec: TestSpec) -> frozenset[str]:
-    """Return the vocabularies of the test's program. Without a declaration, it may have any."""
-    declared = OperationOptions.of(spec).client_operations or _OPERATIONS
+    """Return the vocabularies of the test's program."""
+    declared = OperationOptions.of(spec).client_operations
+    if not declared:
+        return frozenset(_ASSUMED)
     _check_names(declared)
     return frozenset(
         vocabulary
@@ -107,15 +143,33 @@ def vocabularies_of(spec: TestSpec) -> frozenset[str]:
     )
 
 
-def require_declared(spec: TestSpec, workload: Workload) -> None:
-    """Raise Unsupported if the workload sends an operation that the program's declaration omits."""
-    declared = OperationOptions.of(spec).client_operations
-    if not declared or workload.vocabulary == "txn":
+def require_operations(spec: TestSpec, workload: Workload) -> None:
+    """Raise Unsupported if the test's client program cannot run the workload."""
+    if workload.vocabulary == "txn":
+        is_bundled = not any(path.endswith(".py") for path in spec.load)
+        if is_bundled and spec.workload not in _WHOLE_TRANSACTIONS:
+            raise Unsupported(
+                f"a client program cannot run the workload {spec.workload!r}. The program "
+                "receives each transaction as one request, but this workload's writes depend "
+                "on reads in the same transaction. Supported transactional workloads: "
+                f"{', '.join(sorted(_WHOLE_TRANSACTIONS))}",
+                setting="workload",
+            )
         return
-    for names in workload.methods:
+    if workload.vocabulary == "rpc" and spec.workload not in COUNTERS:
+        raise Unsupported(
+            f"a client program cannot run the workload {spec.workload!r}, because the protocol "
+            "has no requests for it",
+            setting="workload",
+        )
+    declared = OperationOptions.of(spec).client_operations
+    methods = (
+        workload.methods or METHODS.get(workload.vocabulary) or COUNTERS.get(spec.workload)
+    )
+    for names in methods or ():
         method = names if isinstance(names, str) else names[0]
         operation = _OPERATION_OF_METHOD.get(method, method)
-        if operation not in declared:
+        if declared and operation not in declared:
             raise Unsupported(
                 f"the client program does not declare the operation {operation}, which the "
                 "workload sends",

@@ -14,8 +14,11 @@ from typing import Any, Final, NamedTuple
 from splitbrain.errors import Undetermined
 from splitbrain.systems.jsonlines import Ask
 
-_READ_ATTEMPTS, _READ_PAUSE_S = 20, 0.1
-"""A read is repeated, because a server may allow stale reads."""
+_ATTEMPTS, _PAUSE_S = 20, 0.1
+_READS: Final = ("read", "read_counter")
+"""These are repeated, because a server may allow stale reads."""
+_TEMPORARY_CODES: Final = (11, 14, 30)
+"""Unavailable, aborted and conflict, with which a correct server may reject any request."""
 _VALUES: Final = (17, "w7+9", [1, 2])
 """One value of each type that workloads write."""
 _ABSENT: Final = {"type": "error", "code": 20}
@@ -58,11 +61,48 @@ async def unshared_write(writer: Ask, reader: Ask, key: str) -> list[str]:
     return [problem] if problem else []
 
 
+async def shared_lock(first: Ask, second: Ask, key: str) -> list[str]:
+    """Pass a lock from one client to another, and describe the first wrong reply."""
+    steps = (
+        (first, "acquire", True, "a free lock must be acquired"),
+        (second, "acquire", False, "a lock that another client holds must not be acquired"),
+        (second, "release", False, "a client must not release the lock of another"),
+        (first, "release", True, "the holder must be able to release its lock"),
+        (second, "acquire", True, "a released lock must be free"),
+        (second, "release", True, "the holder must be able to release its lock"),
+    )
+    for ask, kind, succeeds, rule in steps:
+        expected = {"type": f"{kind}_ok"} if succeeds else _MISMATCH
+        exchange = _Exchange({"type": kind, "key": key}, [expected], rule)
+        if problem := await _problem_of(ask, exchange):
+            return [problem]
+    return []
+
+
+def patient(ask: Ask) -> Ask:
+    """Repeat a request while it fails temporarily, without any effect."""
+
+    async def repeating(request: Mapping[str, Any]) -> Mapping[str, Any]:
+        for _ in range(_ATTEMPTS):
+            reply = await ask(request)
+            if reply["type"] != "error" or reply.get("code") not in _TEMPORARY_CODES:
+                break
+            await asyncio.sleep(_PAUSE_S)
+        return reply
+
+    return repeating
+
+
+def _may_be_stale(request: Mapping[str, Any], reply: Mapping[str, Any]) -> bool:
+    if reply["type"] == "error":
+        return request["type"] in (*_READS, "dequeue") and reply.get("code") == _ABSENT["code"]
+    return request["type"] in _READS
+
+
 async def _problem_of(ask: Ask, exchange: _Exchange) -> str:
-    attempts = _READ_ATTEMPTS if exchange.request["type"] == "read" else 1
-    for _ in range(attempts):
+    for _ in range(_ATTEMPTS):
         try:
-            reply = dict(await ask(exchange.request))
+            reply = dict(await patient(ask)(exchange.request))
         except Undetermined as error:
             received = f"nothing ({error})"
             break
@@ -70,7 +110,9 @@ async def _problem_of(ask: Ask, exchange: _Exchange) -> str:
             return ""
         del reply["in_reply_to"]
         received = json.dumps(reply)
-        await asyncio.sleep(_READ_PAUSE_S)
+        if not _may_be_stale(exchange.request, reply):
+            break
+        await asyncio.sleep(_PAUSE_S)
     return (
         f"{exchange.rule}\n"
         f"      request   {json.dumps(exchange.request)}\n"
@@ -108,6 +150,11 @@ def _all_series(prefix: str) -> Iterator[tuple[str, Sequence[_Exchange]]]:
     yield key, deletions
     key = f"{prefix}txn"
     yield key, list(_txn_series(key))
+    key = f"{prefix}queue"
+    yield key, _queue_series(key)
+    for last_change, total in (("increment", 8), ("decrement", 2)):
+        key = f"{prefix}{last_change}"
+        yield key, _counter_series(key, last_change, total)
 
 
 def _write(key: str, value: object) -> _Exchange:
@@ -150,3 +197,38 @@ def _txn_series(key: str) -> Iterator[_Exchange]:
             [{"type": "txn_ok", "txn": [append, ["r", key, elements]]}],
             "a transaction must return its steps, with the results of the reads filled in",
         )
+
+
+def _queue_series(key: str) -> Sequence[_Exchange]:
+    enqueue, dequeue = (
+        {"type": "enqueue", "key": key, "value": 17},
+        {"type": "dequeue", "key": key},
+    )
+    element = {"type": "dequeue_ok", "value": 17}
+    return [
+        _Exchange(dequeue, [_ABSENT], "a dequeue from a new queue must return error 20"),
+        _Exchange(enqueue, [{"type": "enqueue_ok"}], "an enqueue must succeed"),
+        _Exchange(
+            dequeue, [element], "a dequeue must return the element, with the same JSON type"
+        ),
+        _Exchange(dequeue, [_ABSENT], "a dequeue must remove its element"),
+    ]
+
+
+def _counter_series(key: str, last_change: str, total: int) -> Sequence[_Exchange]:
+    def read(value: int, rule: str) -> _Exchange:
+        reply = {"type": "read_counter_ok", "value": value}
+        return _Exchange({"type": "read_counter", "key": key}, [reply], rule)
+
+    def change(kind: str, delta: int) -> _Exchange:
+        request = {"type": kind, "key": key, "delta": delta}
+        return _Exchange(
+            request, [{"type": f"{kind}_ok"}], "a change of a counter must succeed"
+        )
+
+    return [
+        read(0, "a new counter must be 0"),
+        change("increment", 5),
+        change(last_change, 3),
+        read(total, "a counter must change by each delta"),
+    ]
