@@ -119,9 +119,11 @@ def _requests(settings: Mapping[str, Any]) -> list[Request]:
 
 def _request(settings: Mapping[str, Any]) -> Request:
     from splitbrain.runner.request import Request
+    from splitbrain.systems.client_program.command import affordable_clients
 
     chooses = "on" not in settings
     calm = Request(settings, choose_substrate=chooses)
     if not calm.test(calm.spec.seed).system.driver.proxied:  # a client in a container
         return calm
-    return Request({**settings, "faults": _LOST_REPLIES}, choose_substrate=chooses)
+    settings = {**settings, **affordable_clients(calm.spec), "faults": _LOST_REPLIES}
+    return Request(settings, choose_substrate=chooses)

@@ -100,8 +100,9 @@ class ProgramDeployment(Deployment):
                 ) from None
 
     def program_clients(self) -> ProgramClients:
-        check = ClientCheck(self, self._open, self.namespace, self._written_keys)
-        return ProgramClients(self._clients.stop, check.run)
+        stop = self._clients.stop
+        check = ClientCheck(self, self._open, stop, self.namespace, self._written_keys)
+        return ProgramClients(stop, check.run)
 
     async def open_session(self, node: str, vocabulary: str) -> Any:
         kind, opened = _SESSIONS[vocabulary], await self._open(node)
@@ -125,8 +126,9 @@ class ServedByProgram(Deployment):
         return NodeClients(self.system, self.spec, self.testbed)
 
     def program_clients(self) -> ProgramClients:
-        check = ClientCheck(self, self.clients.open, self.clients.prefix, set())
-        return ProgramClients(self.clients.stop, check.run)
+        clients = self.clients
+        check = ClientCheck(self, clients.open, clients.stop, clients.prefix, set())
+        return ProgramClients(clients.stop, check.run)
 
     async def wait_ready(self) -> None:
         for node in self.spec.nodes:

@@ -26,6 +26,8 @@ from splitbrain.systems.client_program.operations import (
 )
 
 _EXPENSIVE_CPU_S: Final = 0.2
+_FEW_CLIENTS: Final = "3n"
+"""One client of each node can then still send a request while two wait for a timeout."""
 
 
 class ClientProgramOptions(Options, owner="client-program"):
@@ -91,10 +93,12 @@ def with_declared_operations(spec: TestSpec) -> TestSpec:
     return spec
 
 
-def has_expensive_clients(spec: TestSpec) -> bool:
-    """Whether the test's client program needs so much CPU time to start that few should be used."""
+def affordable_clients(spec: TestSpec) -> dict[str, str]:
+    """Return the setting that limits the clients, if the test's program is expensive to start."""
     is_started = has_client_program(spec) and not spec.is_simulated
-    return is_started and _dry_start(spec).cpu_s > _EXPENSIVE_CPU_S
+    if is_started and _dry_start(spec).cpu_s > _EXPENSIVE_CPU_S:
+        return {"concurrency": _FEW_CLIENTS}
+    return {}
 
 
 def _dry_start(spec: TestSpec) -> DryStart:

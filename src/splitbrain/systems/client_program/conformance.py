@@ -12,7 +12,7 @@ import contextlib
 import json
 import logging
 import time
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -58,17 +58,24 @@ class ClientCheck:
     """Checks a program on a ready cluster.
 
     Args:
+        stop_idle: stops the processes that wait for another session.
         prefix: the start of all keys.
         keys: collects the keys that may have been written.
     """
 
     def __init__(
-        self, deployment: Deployment, open_session: Open, prefix: str, keys: set[str]
+        self,
+        deployment: Deployment,
+        open_session: Open,
+        stop_idle: Callable[[], Awaitable[None]],
+        prefix: str,
+        keys: set[str],
     ) -> None:
         self._deployment = deployment
         self._nodes = deployment.spec.nodes
         self._operations = OperationOptions.of(deployment.spec).client_operations
         self._open = open_session
+        self._stop_idle = stop_idle
         self._prefix = f"{prefix}check-"
         self._keys = keys
 
@@ -219,6 +226,7 @@ class ClientCheck:
         """Check that the next session of a process gets no late response, and uses its own address."""
         old_key, new_key = self._new_key(), self._new_key()
         route = routes.route(_CLOSING_WORKER)
+        await self._stop_idle()  # so that the route is the first address of the process
         async with self._client(node, route) as ask:
             await _reply_to(patient(ask), {"type": "write", "key": old_key, "value": _OLD})
             await routes.hold(_CLOSING_WORKER)
