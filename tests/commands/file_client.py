@@ -28,6 +28,19 @@ def open_data(path):
         os.replace(file.name, path)
 
 
+def execute_on_object(data, body):
+    kind, key = body["type"], body["key"]
+    if kind == "read_counter":
+        return {"value": data.get(key, 0)}
+    if kind == "dequeue":
+        return {"value": data[key].pop(0)} if data.get(key) else {"type": "error", "code": 20}
+    if kind == "enqueue":
+        data.setdefault(key, []).append(body["value"])
+    else:
+        data[key] = data.get(key, 0) + body["delta"] * (1 if kind == "increment" else -1)
+    return {}
+
+
 def execute(data, body):
     kind, key = body["type"], body.get("key")
     if kind == "write":
@@ -63,7 +76,8 @@ for line in sys.stdin:
         path = request["address"]
     else:
         with open_data(path) as state:
-            reply.update(execute(state, request))
+            is_plain = request["type"] in ("read", "write", "cas", "delete", "txn")
+            reply.update((execute if is_plain else execute_on_object)(state, request))
     print(
         json.dumps({"src": message["dest"], "dest": message["src"], "body": reply}), flush=True
     )

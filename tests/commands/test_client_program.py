@@ -34,6 +34,15 @@ def test_client_program_works_without_a_plugin(invoke, tmp_path, workload):
     assert check_result.exit_code == 0, check_result.output
 
 
+@pytest.mark.parametrize("workload", ["pn-counter", "queue"])
+@pytest.mark.deep_except("pn-counter*")
+def test_counters_and_queues_on_existing_servers_are_deleted(invoke, tmp_path, workload):
+    operations = "-oclient-operations=increment,decrement,read_counter,enqueue,dequeue"
+    row = run_client_program(invoke, workload, tmp_path / "data", FILE_CLIENT, operations)
+    assert row["verdict"] == "valid", row["summary"]
+    assert json.loads((tmp_path / "data").read_text()) == {}
+
+
 def test_lost_updates_of_a_racy_client_are_detected(invoke, tmp_path):
     racy, no_replicas = f"{FILE_CLIENT} --racy", "--option=catch-up-seconds=0.2"
     row = run_client_program(invoke, "append", tmp_path / "data", racy, no_replicas)

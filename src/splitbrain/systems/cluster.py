@@ -52,7 +52,7 @@ from splitbrain.errors import (
     Undetermined,
     describe_origin,
 )
-from splitbrain.systems.client_program.client_adapter import ServedByProgram
+from splitbrain.systems.client_program.client_adapter import ProgramDeployment, ServedByProgram
 from splitbrain.systems.clients import Prefixed
 from splitbrain.systems.common.sessions import closing, unusable_server
 from splitbrain.systems.deployment_calls import DeploymentCalls
@@ -291,7 +291,7 @@ class DeployedCluster(RunningSystem):
             session = TrackedSession(session, self._compared_keys)
         deployment = self.deployment
         prefix = deployment.namespace
-        if not prefix or isinstance(deployment, Namespace):
+        if not prefix or isinstance(deployment, Namespace | ProgramDeployment):
             return session
         if vocabulary != "txn":
             is_tracked = self._spec.has_endpoints and not isinstance(deployment, Cleanup)

@@ -49,8 +49,9 @@ from splitbrain.systems.client_program.process import (
     TxnSession,
 )
 from splitbrain.systems.client_program.readiness import why_unserved
+from splitbrain.systems.clients import Prefixed
 from splitbrain.systems.jsonlines import Ask
-from splitbrain.systems.written_keys import LOG_WRITES, TrackedSession, delete_keys
+from splitbrain.systems.written_keys import KEY_WRITES, LOG_WRITES, TrackedSession, delete_keys
 
 _SESSIONS: Final[Mapping[str, Any]] = {
     "kv": KvSession,
@@ -76,7 +77,7 @@ _LEASES: Final = (
 
 
 class ProgramDeployment(Deployment):
-    """Existing servers that are accessed through a client program."""
+    """Existing servers that are accessed through a client program. Its sessions prefix their keys."""
 
     routes_connections = True
 
@@ -106,10 +107,9 @@ class ProgramDeployment(Deployment):
 
     async def open_session(self, node: str, vocabulary: str) -> Any:
         kind, opened = _SESSIONS[vocabulary], await self._open(node)
-        if kind is KvSession:
-            return TrackedSession(KvSession(*opened), self._written_keys)
-        if kind is LogSession:
-            return TrackedSession(LogSession(*opened), self._written_keys, LOG_WRITES)
+        if writes := {"kv": KEY_WRITES, "kafka": LOG_WRITES}.get(vocabulary):
+            tracked = TrackedSession(kind(*opened), self._written_keys, writes)
+            return Prefixed(tracked, self.namespace)
         return kind(*opened, self.namespace, self._written_keys)
 
     async def drop_namespace(self) -> None:

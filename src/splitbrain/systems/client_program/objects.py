@@ -91,9 +91,7 @@ class CounterSession(_Session):
     """Translates the ``add`` and ``read`` calls of the counter workloads."""
 
     async def call(self, kind: str, *reply_fields: str, delta: int = 0) -> Mapping[str, Any]:
-        fields = {}
-        if kind == "add":
-            kind, fields = "decrement" if delta < 0 else "increment", {"delta": abs(delta)}
-        else:
-            kind = "read_counter"
+        change = "decrement" if delta < 0 else "increment"
+        requests = {"add": (change, {"delta": abs(delta)}), "read": ("read_counter", {})}
+        kind, fields = requests[kind]
         return confirmed(kind, await self._request(kind, "counter", **fields), *reply_fields)
