@@ -563,7 +563,7 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
         "lost-lease": _Entry(
             "lost lease or key",
             "A lease or one of its keys was missing, although the lease was neither revoked nor "
-            "expired, or the key had been detached from it.",
+            "due to expire, or the key had been detached from it.",
         ),
         "two-holders": _Entry(
             "mutual exclusion violation",
@@ -709,6 +709,11 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
     "no-progress": UnknownReason(
         "the system did not recover after the last fault was healed",
         "check the nodes' logs; if recovery is only slow, raise `--option recovery-seconds`",
+    ),
+    "lost-redundancy": UnknownReason(
+        "the cluster could not spare a minority of its nodes after the faults were healed",
+        "check the logs of the nodes that were not paused; if a node only catches up slowly, "
+        "raise `--option recovery-seconds`",
     ),
     "no-answer": UnknownReason(
         "an operation hung far beyond the client's timeout",

@@ -117,6 +117,17 @@ class RunOptions(Options, owner="run"):
         "It is also unknown if a new client works only with a server outside the test. "
         "The default is true, except on Kubernetes.",
     )
+    require_redundancy: bool | None = option(
+        None,
+        "At the end of the test, pause minorities of the nodes in turn. The verdict is unknown "
+        "unless the other nodes accept a write within half of recovery-seconds. By default, only "
+        "hunts do this, and compare the result with a fresh cluster.",
+    )
+    essential_nodes: str | None = option(
+        None,
+        "Comma-separated list of the nodes without which the system cannot work. The check of "
+        "require-redundancy never pauses them.",
+    )
     expected_log: str | None = option(
         None,
         "A regular expression for log lines that look like a panic or a failed assertion, but "

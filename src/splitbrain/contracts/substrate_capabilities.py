@@ -366,6 +366,14 @@ class ReportsPanics(Protocol):
         """Return the failures that the program has logged since the previous call."""
 
 
+class CountsResources(Protocol):
+    """A node whose processes can be inspected in ``/proc``."""
+
+    @abstractmethod
+    async def count_resources(self) -> Mapping[str, int]:
+        """Return the numbers of sockets, other file descriptors and threads, or nothing."""
+
+
 class ReportsAssertions(Protocol):
     """A node whose program may write the outcomes of its assertions to a file."""
 

@@ -140,6 +140,8 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
             still gets all of its time to recover.
         shortens_waits: whether a violation ends the wait for a slow recovery, and a cluster that
             has not recovered gets little time for its final reads.
+        probes_redundancy: whether a run with faults briefly tries to work without a minority at its
+            end, even if ``require-redundancy`` is not set.
         ends_at_crash: whether the run ends as soon as a crash has made it invalid.
         log_failures: recognizes the failures in the logs of programs.
         burst_size: the option ``burst-size``.
@@ -169,6 +171,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
     comparison: ComparisonPlan | None = None
     recovers_when_stopped: Callable[[], bool] = lambda: False
     shortens_waits: bool = False
+    probes_redundancy: bool = False
     ends_at_crash: bool = False
     log_failures: LogFailures = msgspec.field(default_factory=LogFailures)
     named: frozenset[Fault] = frozenset()

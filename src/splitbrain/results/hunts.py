@@ -6,7 +6,7 @@ import hashlib
 import re
 import shlex
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Literal
 
 import msgspec
@@ -245,6 +245,26 @@ class PlaceCoverage(msgspec.Struct, frozen=True, kw_only=True):
         return not (self.runs or self.prevented)
 
 
+class Lead(msgspec.Struct, frozen=True):
+    """Something suspicious that a fault sequence has observed. It does not affect the exit code.
+
+    Attributes:
+        text: the observation.
+        command: repeats the run.
+    """
+
+    text: str
+    command: str
+
+
+def distinct_leads(leads: Iterable[Lead]) -> tuple[Lead, ...]:
+    """Keep the first of the leads that differ only in their numbers."""
+    by_text: dict[str, Lead] = {}
+    for lead in leads:
+        by_text.setdefault(re.sub(r"[\d.]+", "", lead.text), lead)
+    return tuple(by_text.values())
+
+
 class SequenceTally(msgspec.Struct, frozen=True, kw_only=True):
     """The plays of one fault sequence.
 
@@ -253,11 +273,13 @@ class SequenceTally(msgspec.Struct, frozen=True, kw_only=True):
         problems: the number of the other plays, by the reason why they did not count.
         crash_points: the disk calls at which the plays crashed a node, in order. The entry `none`
             means that a node made no call that was still untried.
+        leads: the suspicious observations of the plays, such as a leak.
     """
 
     counted: int = 0
     problems: Mapping[str, int] = {}
     crash_points: tuple[str, ...] = ()
+    leads: tuple[Lead, ...] = ()
 
     @property
     def plays(self) -> int:
@@ -275,6 +297,7 @@ class SequenceTally(msgspec.Struct, frozen=True, kw_only=True):
             counted=self.counted + newer.counted,
             problems=dict(Counter(self.problems) + Counter(newer.problems)),
             crash_points=self.crash_points + newer.crash_points,
+            leads=distinct_leads(self.leads + newer.leads),
         )
 
 

@@ -27,7 +27,8 @@ from splitbrain.harness.generator.lift import lift
 from splitbrain.harness.generator.threads import nemesis
 from splitbrain.harness.heal import OpenFaults
 from splitbrain.harness.interpreter import Interpreter, Invoke, Pseudo, WaitUntil
-from splitbrain.harness.observers.client_check import strikes_nodes, why_no_pause
+from splitbrain.harness.observers.client_check import why_no_pause
+from splitbrain.harness.observers.pausing import strikes_nodes
 from splitbrain.harness.phases import Until, schedule_timing, scheduled_faults
 from splitbrain.harness.setup import ComposedNemesis
 from splitbrain.history.op import NEMESIS, Op

@@ -21,6 +21,7 @@ from splitbrain.contracts.fault import (
     minority_kinds,
 )
 from splitbrain.contracts.instrumented import instruments_of
+from splitbrain.contracts.option import split_list
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.settings import check_numbers
 from splitbrain.contracts.shared_options import (
@@ -212,6 +213,9 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         )
         needs_calls = any(each.requests for each in program.sequences.values())
         waiting = msgspec.structs.replace(waiting, needs_calls=needs_calls)
+    for name in split_list(run_options.essential_nodes or ""):
+        if name not in spec.nodes:
+            raise UnknownName("node in option essential-nodes", name, spec.nodes)
     # Raised last, because errors in the test itself take priority
     if not_installed is not None:
         raise not_installed

@@ -73,6 +73,8 @@ def why_unsuitable(
     if len(client_nodes_of(system, spec)) < sequence.min_nodes:
         where = " in the stack's entry" if services_of(system, spec) else ""
         return f"it needs at least {sequence.min_nodes} nodes{where}"
+    if sequence.counts_resources and (spec.is_simulated or spec.traits.controls_endpoints):
+        return f"it inspects the nodes' processes, which is not supported on {spec.substrate}"
     limited = minority_kinds(system.faults(spec).kinds) & STOPPING_FAULTS
     if sequence.stops_majority and limited.intersection(faults):
         return (

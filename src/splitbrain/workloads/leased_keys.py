@@ -2,17 +2,20 @@
 
 Revocations prefer the newest lease, so the oldest ones live through restarts and snapshots. The test
 ends by revoking those too, which shows whether every node still connects them with their keys.
+
+Besides, the clients keep renewing a few short leases, which must not expire.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 from msgspec.structs import replace
 
+from splitbrain.checkers.workloads.lease_renewal import NO_RENEWAL, TIMED_FUNCTIONS
 from splitbrain.checkers.workloads.leased_keys import (
     FUNCTIONS,
     NO_LEASE,
@@ -20,6 +23,7 @@ from splitbrain.checkers.workloads.leased_keys import (
     found_no_lease,
 )
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
+from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.running import Opener
 from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import TestSpec
@@ -36,10 +40,26 @@ _GRANT_SHARE: Final = 0.2
 """The share of grants while there are too few leases."""
 _REVOKED_IN_USE: Final = 2
 """The number of revoked leases that clients keep reading and writing."""
+_RENEWAL_SHARE: Final = 0.15
+_TERMS_S: Final = (2, 4)
+"""One short lease must last each of these times. The longer one outlasts more outages."""
+_TTL_FACTOR: Final = 2
+"""A short lease is requested for this many terms, which allows for a clock that runs fast."""
+
+
+class RenewalOptions(Options, owner="workloads"):
+    renew_leases: bool | None = option(
+        None,
+        "In the leased-keys workload, also renew short leases, and require that they do not "
+        "expire. The default is true, except in a simulation.",
+    )
 
 
 class Leases(Protocol):
-    """The ``leased-keys`` vocabulary. A missing lease causes ``Definite("no-lease")``."""
+    """The ``leased-keys`` vocabulary. A missing lease causes ``Definite("no-lease")``.
+
+    A session may also have ``renew_lease(lease)``, which restarts the lease's time to live.
+    """
 
     async def grant_lease(self, lease: str, ttl_s: int) -> None:
         """Create a lease with this name."""
@@ -63,7 +83,13 @@ class LeaseClient(SessionClient):
         lease = f"lease-{op.key}"
         if op.f == "read":
             return [of_kind(number, int, lease) for number in await session.lease_keys(lease)]
-        if op.f == "grant":
+        if op.f == "renew-short":
+            await _renew(session, lease)
+        elif op.f == "grant-short":
+            if not hasattr(session, "renew_lease"):
+                raise Definite(NO_RENEWAL, "the client has no method renew_lease")
+            await session.grant_lease(lease, _TTL_FACTOR * op.value)
+        elif op.f == "grant":
             await session.grant_lease(lease, self._ttl_s)
         elif op.f == "revoke":
             await session.revoke_lease(lease)
@@ -77,14 +103,42 @@ class LeaseClient(SessionClient):
         return op.value
 
 
+async def _renew(session: Any, lease: str) -> None:
+    """Only a write shows whether a lease exists, because a renewal need not be linearizable."""
+    rejection = None
+    try:
+        await session.renew_lease(lease)
+    except Definite as error:
+        if error.code != NO_LEASE:
+            raise
+        rejection = error
+    await session.put_lease_key(lease, 0, True)
+    if rejection is not None:
+        raise Undetermined("not-renewed", "the renewal did not find a lease that exists")
+
+
 def _ends_lease(event: Op) -> bool:
     return (event.f == "revoke" and event.type == "ok") or found_no_lease(event)
 
 
+class _ShortLease(NamedTuple):
+    """``until_ns`` is an estimate. A lease that is renewed later proves nothing, and is replaced."""
+
+    number: int
+    until_ns: int
+
+
 class _Traffic(msgspec.Struct, frozen=True, kw_only=True):
-    """Keeps about ``width`` leases in use. ``live`` and ``revoked`` have the newest one first."""
+    """Keeps about ``width`` leases in use. ``live`` and ``revoked`` have the newest one first.
+
+    Attributes:
+        terms_s: the terms of the short leases to keep.
+        short: the short lease of each term that has one.
+    """
 
     width: int
+    terms_s: tuple[int, ...] = ()
+    short: Mapping[int, _ShortLease] = {}
     live: tuple[int, ...] = ()
     revoked: tuple[int, ...] = ()
     next_lease: int = 0
@@ -94,6 +148,8 @@ class _Traffic(msgspec.Struct, frozen=True, kw_only=True):
         process = ctx.some_free_process()
         if process is None:
             return PENDING
+        if self.terms_s and ctx.random.random() < _RENEWAL_SHARE:
+            return self._renewal(ctx, process)
         f, lease = self._draw(ctx.random)
         op = Op(time_ns=ctx.time_ns, process=process, type="invoke", f=f, key=lease)
         if f == "grant":
@@ -102,6 +158,29 @@ class _Traffic(msgspec.Struct, frozen=True, kw_only=True):
             number = self.next_number
             return Emit(replace(op, value=number), replace(self, next_number=number + 1))
         return Emit(op, self)
+
+    def _renewal(self, ctx: Context, process: int) -> Emit:
+        term_s = ctx.random.choice(self.terms_s)
+        op = Op(time_ns=ctx.time_ns, process=process, type="invoke", f="renew-short")
+        lease = self.short.get(term_s)
+        if lease is not None and ctx.time_ns < lease.until_ns:
+            return Emit(replace(op, key=lease.number), self)
+        op = replace(op, f="grant-short", key=self.next_lease, value=term_s)
+        return Emit(op, replace(self, next_lease=self.next_lease + 1))
+
+    def _with_renewal(self, event: Op) -> _Traffic:
+        if (event.error or "").startswith(NO_RENEWAL):
+            return replace(self, terms_s=())
+        short = dict(self.short)
+        terms = {lease.number: term_s for term_s, lease in short.items()}
+        term_s = event.value if event.f == "grant-short" else terms.get(event.key)
+        if term_s is None:
+            return self
+        if event.type == "ok":
+            short[term_s] = _ShortLease(event.key, event.time_ns + term_s * 1_000_000_000)
+        elif event.f == "renew-short" and found_no_lease(event):
+            del short[term_s]
+        return replace(self, short=short)
 
     def _draw(self, stream: Stream) -> tuple[str, int]:
         live = self.live
@@ -113,6 +192,8 @@ class _Traffic(msgspec.Struct, frozen=True, kw_only=True):
         return f, stream.choice(live + self.revoked)
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
+        if event.f in TIMED_FUNCTIONS:
+            return self._with_renewal(event)
         if event.f == "grant" and event.type == "ok":
             return replace(self, live=(event.key, *self.live))
         if _ends_lease(event) and event.key in self.live:
@@ -178,16 +259,20 @@ def leased_keys(spec: TestSpec) -> Workload:
     """The keys of a lease must exist until it is revoked, and no longer (requires leases).
 
     Clients grant leases that outlast the test, attach keys to them, detach some keys again, and
-    revoke the leases. No check depends on a clock.
+    revoke the leases. They also renew a few short leases, which must not expire while each renewal
+    comes within half of their time to live.
     """
     if ConsistencyOptions.of(spec).read_from != "leader":
         raise Unsupported.about(
             "the leased-keys workload", "requires current reads. Remove the option read-from"
         )
+    renews = RenewalOptions.of(spec).renew_leases
+    if renews is None:
+        renews = not spec.is_simulated  # stored simulations must replay
     return Workload(
         name="leased-keys",
         vocabulary="leased-keys",
-        generator=_Traffic(width=KeyCount.of(spec).keys),
+        generator=_Traffic(width=KeyCount.of(spec).keys, terms_s=_TERMS_S if renews else ()),
         final_generator=_FinalSteps(readers=len(spec.nodes)),
         final_reads="every-node",
         client=partial(LeaseClient, ttl_s=round(spec.time_limit_s) + _SPARE_TTL_S),
@@ -195,8 +280,9 @@ def leased_keys(spec: TestSpec) -> Workload:
         functions=FUNCTIONS,
         client_state=ClientState.STATELESS,
         methods=("grant_lease", "revoke_lease", "put_lease_key", "lease_keys"),
-        answers=frozenset({NO_LEASE}),
+        answers=frozenset({NO_LEASE, NO_RENEWAL}),
     )
 
 
 WORKLOADS = {"leased-keys": leased_keys}
+OPTIONS = RenewalOptions.declarations()

@@ -41,7 +41,7 @@ def planned(count, totals=None, **settings):
 
 
 def test_plan_strikes_the_leader_first_and_covers_every_sequence_with_its_presets():
-    target, _, choices, specs = planned(50)
+    target, _, choices, specs = planned(60)
     assert [choice.step for choice in choices[:6]] == [
         "faults of the leader", "fault sequences", "dense faults",
         "fault sequences", "each workload", "composed faults",
@@ -60,6 +60,8 @@ def test_plan_strikes_the_leader_first_and_covers_every_sequence_with_its_preset
     first = {name: spec for spec in by_step["fault sequences"] for name in spec.sequences}
     with_leader = {name for name, each in builtin().sequences.items() if not each.leaderless}
     assert {*first, "composed-faults"} == set(target.sequences) == with_leader
+    assert {"clock-rollback", "rewound-leader", "repeated-outage"} <= {*list(first)[:12]}
+    assert any(name.startswith("clock") for name in by_step["dense faults"][0].nemesis)
     assert first["rival-leaders"].options["entries-per-append"] == 1
     assert first["unanswered-failover"].options["keys"] == 50
     composed = target.configuration(ConfigurationChoice(1, goal=ComposedFaults(limit_s=20.0)))
@@ -178,6 +180,16 @@ def test_plan_repeats_the_workloads_and_sequences_that_a_run_did_not_reach():
         hunt.finish(seed, plays=[(first, ""), (rest[0], CUT_SHORT)])
         seed, goal, _ = hunt.start_next(Sequences)
         assert (goal.names, goal.variant) == (tuple(rest), 0)
+
+
+def test_a_play_that_did_not_count_is_tried_once_more_after_the_others():
+    hunt, played = FakeHunt(6000), []
+    while not (started := hunt.start_next(Sequences))[1].is_varied:
+        seed, goal, _ = started
+        played += goal.names
+        problems = {"sequence-1": "its clock-jump fault had no confirmed effect"}
+        hunt.finish(seed, plays=[(name, problems.get(name, "")) for name in goal.names])
+    assert played[20:] == ["sequence-1"]
 
 
 def test_extremes_keep_to_the_values_that_a_system_declares(tmp_path):

@@ -39,6 +39,7 @@ from splitbrain.campaigns.hunt.tracking.policies import (
     SimulationPolicy,
 )
 from splitbrain.campaigns.hunt.tracking.records import Records, write_page
+from splitbrain.campaigns.hunt.tracking.redundancy import RedundancyControls
 from splitbrain.campaigns.hunt.tracking.state import HuntState
 from splitbrain.campaigns.hunt.tracking.triage import Triage
 from splitbrain.campaigns.hunt.workers.cluster_workers import ClusterWorkers
@@ -225,6 +226,8 @@ class Hunt:
         """The ``ConfigurationChoice.step`` of each unfinished run, by the number of its task."""
         self._limits: dict[str, Entry] = {}
         """The limits of the runs, by their text without its numbers."""
+        overridden = catalogs.of(self._example.load).overridden_options
+        self._redundancy = RedundancyControls(self._state, fixed, overridden)
         self._follow_ups = FollowUps(self._state, self._policy)
         self._triage = Triage(
             self._state,
@@ -269,10 +272,10 @@ class Hunt:
             unsupported=self._policy.unsupported,
             nondeterminism=self._policy.nondeterminism,
             client_crashes=dict(self._state.client_crashes),
-            unconfirmed=tuple(self._policy.unconfirmed()),
+            unconfirmed=(*self._policy.unconfirmed(), *self._redundancy.unconfirmed()),
             unsettled=self._triage.unsettled,
             known=frozenset(self._state.own.findings.keys() - self._triage.new),
-            limits=tuple(self._limits.values()),
+            limits=(*self._limits.values(), *self._redundancy.limits()),
         )
 
     def _finish(self) -> None:
@@ -342,6 +345,7 @@ class Hunt:
         spec, *later = (
             self._policy.prepared(self._configuration(each)) for each in (choice, *choice.later)
         )
+        spec = self._redundancy.prepared(spec)
         task = self._state.make_run(spec, ends_early=self._policy.ends_early(spec))
         self._plan_steps[task.number] = choice.step
         self._state.queue.extend(self._policy.extra_tasks(spec))
@@ -367,11 +371,16 @@ class Hunt:
             self._state.complain_once(
                 f"{reply.client_crash}. The hunt continues. To avoid this, {CLIENT_PROGRAM_ADVICE}"
             )
+        if task.number in self._redundancy:
+            self._triage.record_failures(*self._redundancy.conclude(task, reply))
+            return
         if task.number not in self._follow_ups and self._policy.intercept(task, reply):
             return
         failures = _failures_of(task, reply)
         if doubt := self._policy.review(task, reply, failures):
             failures = ()
+        elif task.number not in self._state.retries:
+            failures = self._redundancy.review(task, reply, failures)
         if task.number in self._follow_ups:
             self._triage.handle_follow_up(task, reply, failures)
             return

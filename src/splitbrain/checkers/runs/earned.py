@@ -18,6 +18,7 @@ Its verdict is then unknown, with one of these reasons:
 - ``no-failover``: no node ever replaced an isolated leader.  See ``failovers``.
 - ``no-progress``: another worker had no success after the last heal, a restarted node is stuck, or
   the system no longer accepted writes.
+- ``lost-redundancy``: the test requires redundancy, but no write succeeded without a minority.
 - ``no-answer``: an operation neither completed nor timed out within the harness's limit, which is
   several times the client's timeout.  This is checked only if the run must show that the system
   recovers.
@@ -72,6 +73,7 @@ from splitbrain.checkers.runs.outside_files import (
     recovered_statement,
 )
 from splitbrain.checkers.runs.plays import SEQUENCE_STEP, incomplete_sequences, plays
+from splitbrain.checkers.runs.redundancy import LOST_REDUNDANCY, RedundancyRecord
 from splitbrain.checkers.runs.served_elsewhere import (
     ClientRecord,
     needed_statement,
@@ -250,12 +252,14 @@ class Earned:
         recovered = outside_files(history, "recovered")
         client_record = ClientRecord.of(history)
         elsewhere = _served_elsewhere(history, client_record, expect.nodes)
+        redundancy = RedundancyRecord.of(history) or RedundancyRecord()
         lists = {
             SERVED_ELSEWHERE: elsewhere and str(elsewhere),
             UNVERIFIED_CLIENTS: client_record.assumption,
             "sequences": dict(Counter(play.sequence for play in records if not play.problem)),
             "sequences_omitted": sorted({name for play in records for name in play.omitted}),
             "incomplete_sequences": incomplete,
+            "leads": [lead for play in records for lead in play.leads],
             "never_served": never_served and str(never_served.statement),
             "never_sent": self._never_sent(history),
             "services": faults_by_service(bands, expect.services),
@@ -283,6 +287,7 @@ class Earned:
             *(() if power_problems else _progress_problems(unserved, bool(stats["faults"]))),
             *_restart_problems(history, bands),
             *_write_problems(history),
+            *_redundancy_problems(redundancy, has_faults=bool(stats["faults"])),
         ]
         failed_functions = list(self._function_problems(history))
         problems = [
@@ -308,6 +313,7 @@ class Earned:
             *([never_served] if never_served else ()),
             *self._early_crash_problems(history, bands),
             *self._sequence_problems(incomplete),
+            *_untested_redundancy(redundancy),
         ]
         if share < expect.answered_share:
             text = (
@@ -764,6 +770,19 @@ def _write_problems(history: History) -> Problems:
         yield Problem(
             "no-progress", in_detail(f"writes kept failing at the end of the run: {error}")
         )
+
+
+def _redundancy_problems(record: RedundancyRecord, *, has_faults: bool) -> Problems:
+    if record.is_required and record.needed:
+        reason = LOST_REDUNDANCY if has_faults else "no-progress"
+        yield Problem(reason, record.statement(has_faults=has_faults))
+
+
+def _untested_redundancy(record: RedundancyRecord) -> Problems:
+    if record.is_required and record.why_not:
+        advice = "remove --option require-redundancy"
+        headline = "the cluster's redundancy could not be tested"
+        yield _unearned("no-effect", headline, record.why_not, advice=advice)
 
 
 def _bypass_problems(history: History) -> Problems:

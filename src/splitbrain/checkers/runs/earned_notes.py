@@ -28,6 +28,8 @@ def earned_notes(
         states_files: whether the summary names the files outside the data directory.
     """
     notes = []
+    if leads := stats.get("leads"):
+        notes.append(Note(label="lead", lines=tuple(leads)))
     if rejected := stats.get("rejected_evictions"):
         notes.append(eviction_note(rejected))
     if text := stats.get("served_elsewhere"):  # other servers can explain an anomaly

@@ -2,8 +2,8 @@
 
 A play consists of nemesis events named ``sequence-step``. Each value has the field ``sequence``.
 The first event also has ``variant`` and ``omitted``. Each step has ``text`` and possibly
-``crash_point``. The last event has ``problem`` and ``faults``, which lists the ids of the faults that
-met each need of the sequence.
+``crash_point`` or ``is_lead``. The last event has ``problem`` and ``faults``, which lists the ids
+of the faults that met each need of the sequence.
 """
 
 from __future__ import annotations
@@ -46,6 +46,7 @@ class PlayRecord(msgspec.Struct, frozen=True, kw_only=True):
         crash_points: the result of each search for an untried disk call, in order. It is either a
             trigger point or ``NO_NEW_CALL``.
         omitted: the optional faults and mechanisms that the test does not support.
+        leads: the steps that report something suspicious.
         problem: why the play does not count, or "" if it reached all its states and its faults
             took effect.
     """
@@ -57,6 +58,7 @@ class PlayRecord(msgspec.Struct, frozen=True, kw_only=True):
     steps: tuple[PlayStep, ...] = ()
     crash_points: tuple[str, ...] = ()
     omitted: tuple[str, ...] = ()
+    leads: tuple[str, ...] = ()
     problem: str = ""
 
 
@@ -113,6 +115,7 @@ def _record(
             if "text" in value_of(op)
         ),
         crash_points=tuple(value["crash_point"] for value in values if "crash_point" in value),
+        leads=tuple(str(value["text"]) for value in values if value.get("is_lead")),
         problem=values[-1].get("problem", CUT_SHORT) or next(filter(None, unmet_needs), ""),
     )
 

@@ -31,7 +31,7 @@ FinalReadScope = Literal["", "any-node", "every-node"]
 _READS: Final = frozenset({"read", "get", "drain", "list"})
 _NO_WRITES: Final = frozenset(
     {"read-at", "poll", "timestamp", "dump", "replicas", "restart", "scan", "lock", "compare"}
-    | {"head"}
+    | {"head", "grant-short", "renew-short"}
 )
 
 

@@ -1,4 +1,4 @@
-"""Check that leases and their keys are linearizable. No lease expires during the test.
+"""Check that leases and their keys are linearizable. ``lease_renewal`` checks the short leases.
 
 The key of an operation is a lease, which is granted at most once. ``put`` creates a key that is
 attached to the lease, and ``detach`` creates one and then overwrites it without the lease. Their
@@ -31,13 +31,18 @@ from splitbrain.checkers.result_text import (
     unknown_function,
 )
 from splitbrain.checkers.scope import declare_scope
-from splitbrain.checkers.verdict import Anomaly, Result
+from splitbrain.checkers.verdict import Anomaly, Observation, Result
 from splitbrain.checkers.workloads.lease_order import (
     BEGIN,
     DEADLINE,
     Call,
     Window,
     contradiction,
+)
+from splitbrain.checkers.workloads.lease_renewal import (
+    NO_RENEWAL,
+    TIMED_FUNCTIONS,
+    early_expiry,
 )
 from splitbrain.errors import BadOperation
 from splitbrain.history.history import History
@@ -55,6 +60,13 @@ _ACTIONS: Final = {
 }
 """The text for an operation that succeeded, and for one that was only attempted."""
 _NOT_REVOKED: Final = "the lease had not been revoked, and could not have expired"
+_NO_RENEWALS: Final = Observation(
+    subject="lease renewals",
+    expected=1,
+    observed=0,
+    problem="no lease was renewed, because the client has no method renew_lease",
+    reason=None,
+)
 
 
 def found_no_lease(op: Op) -> bool:
@@ -67,24 +79,34 @@ class LeasedKeysChecker:
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         leases: dict[Any, list[Call]] = {}
-        reads = 0
+        reads, cannot_renew = 0, False
         for invoke, end in history.invocations():
-            if invoke.f not in FUNCTIONS:
-                raise unknown_function(invoke, "a lease", FUNCTIONS)
+            if invoke.f not in (*FUNCTIONS, *TIMED_FUNCTIONS):
+                raise unknown_function(invoke, "a lease", (*FUNCTIONS, *TIMED_FUNCTIONS))
+            cannot_renew |= end is not None and (end.error or "").startswith(NO_RENEWAL)
             calls = leases.setdefault(invoke.key, [])
             if end is None or end.type == "info":
                 calls.append(Call(invoke, end or invoke))
             elif end.type == "ok" or found_no_lease(end):
                 calls.append(Call(invoke, end, end.index))
                 reads += invoke.f == "read" and end.type == "ok"
-        first_anomalies = (next(_Lease(calls).anomalies(), None) for calls in leases.values())
+        first_anomalies = map(_first_anomaly, leases.values())
+        observations = [successful_reads(reads)]
+        if cannot_renew:
+            observations.append(_NO_RENEWALS)
         return result(
             "leased-keys",
             [anomaly for anomaly in first_anomalies if anomaly is not None],
             {"leases": len(leases), "reads": reads},
             "keys existed exactly as long as their leases",
-            observations=[successful_reads(reads)],
+            observations=observations,
         )
+
+
+def _first_anomaly(calls: Sequence[Call]) -> Anomaly | None:
+    if any(call.invoke.f in TIMED_FUNCTIONS for call in calls):
+        return early_expiry(calls)
+    return next(_Lease(calls).anomalies(), None)
 
 
 class _Lease:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -33,6 +33,7 @@ from splitbrain.contracts.witness_keys import KEYS_END
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import HarnessError, SplitbrainError
 from splitbrain.harness.observers.base import ObservedRun, RunObserver
+from splitbrain.harness.observers.pausing import all_or_raise, paused
 from splitbrain.harness.workers import ClientWorker
 from splitbrain.history.op import Op
 
@@ -47,12 +48,6 @@ _OPERATION_S: Final = 3.0
 _Requests = Mapping[ClientWorker, Op]
 
 
-def strikes_nodes(spec: TestSpec) -> bool:
-    """Whether a test has faults for real nodes, as opposed to only its clients."""
-    has_faults = spec.sequences or set(spec.fault_names) - {*spec.client_faults, "all"}
-    return bool(has_faults) and spec.controls_servers and not spec.is_simulated
-
-
 def why_no_pause(spec: TestSpec) -> str:
     """Return why a test may not pause all of its nodes, or ""."""
     is_wanted = RunOptions.of(spec).verify_clients
@@ -62,7 +57,7 @@ def why_no_pause(spec: TestSpec) -> str:
 
 
 class ClientCheck(RunObserver):
-    """It comes last, so that its pause affects no other observation."""
+    """It comes after the observations that its pause could affect."""
 
     awaits_recovery = False
 
@@ -213,7 +208,7 @@ class ClientCheck(RunObserver):
         ]
 
     async def _successes(
-        self, requests: _Requests, limit_s: float, paused: Sequence[Node] = ()
+        self, requests: _Requests, limit_s: float, nodes: Sequence[Node] = ()
     ) -> dict[ClientWorker, float]:
         """Return the duration of each operation that succeeds in time, while nodes are paused."""
         durations: dict[ClientWorker, float] = {}
@@ -226,27 +221,12 @@ class ClientCheck(RunObserver):
 
         tasks: list[asyncio.Task[None]] = []
         try:
-            try:
-                await _all_or_raise([_pause(node) for node in paused])
+            async with paused(nodes):
                 tasks += (asyncio.create_task(execute(worker)) for worker in requests)
                 if tasks:
                     await asyncio.wait(tasks, timeout=limit_s)
                 in_time = dict(durations)
-            finally:
-                await asyncio.shield(_all_or_raise([node.resume() for node in paused]))
-            await _all_or_raise(tasks)
+            await all_or_raise(tasks)
         finally:
             await end_tasks(tasks)
         return in_time
-
-
-async def _pause(node: Node) -> None:
-    await node.pause()
-    if (await node.observe()).process == "running":
-        raise HarnessError(f"{node.name} could not be paused")
-
-
-async def _all_or_raise(calls: Sequence[Awaitable[None]]) -> None:
-    for result in await asyncio.gather(*calls, return_exceptions=True):
-        if isinstance(result, BaseException):
-            raise result

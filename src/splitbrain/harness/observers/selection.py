@@ -10,12 +10,14 @@ from splitbrain.contracts.substrate_capabilities import (
 from splitbrain.harness.observers.assertions import Assertions
 from splitbrain.harness.observers.base import ObservedRun, RunObserver
 from splitbrain.harness.observers.bypasses import Bypasses
-from splitbrain.harness.observers.client_check import ClientCheck, strikes_nodes
+from splitbrain.harness.observers.client_check import ClientCheck
 from splitbrain.harness.observers.crashes import Crashes
 from splitbrain.harness.observers.failovers import Failovers
 from splitbrain.harness.observers.invariants import Invariants
 from splitbrain.harness.observers.marks import Marks
 from splitbrain.harness.observers.panics import Panics
+from splitbrain.harness.observers.pausing import strikes_nodes
+from splitbrain.harness.observers.redundancy import Redundancy, tests_redundancy
 from splitbrain.harness.observers.replicas import ReplicaComparison
 from splitbrain.harness.observers.stuck_nodes import StuckNodes
 from splitbrain.harness.observers.testbeds import NodeEvents, Readiness
@@ -41,4 +43,6 @@ def observers_of(run: ObservedRun, crashes: Crashes, marks: Marks) -> list[RunOb
         observers.append(ReplicaComparison(run, comparison))
     if strikes_nodes(spec):
         observers.append(ClientCheck(run))
+    if tests_redundancy(run.setup.test):
+        observers.append(Redundancy(run))
     return observers

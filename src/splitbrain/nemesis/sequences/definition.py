@@ -57,6 +57,7 @@ class FaultSequence(msgspec.Struct, frozen=True, kw_only=True):
     requests: bool = False
     leaderless: bool = False
     reads_back: bool = False
+    counts_resources: bool = False
 
     @property
     def description(self) -> str:
@@ -79,6 +80,7 @@ def sequence(
     requests: bool = False,
     leaderless: bool = False,
     reads_back: bool = False,
+    counts_resources: bool = False,
 ) -> Callable[[Script], FaultSequence]:
     """Declare a fault sequence: an ``async`` function that takes a ``Play``.
 
@@ -101,6 +103,7 @@ def sequence(
             only if the test names it.
         reads_back: whether it ends by reading the data of the nodes that it struck. One response
             from each node then confirms the recovery.
+        counts_resources: whether it calls ``Play.count_resources``.
     """
     for name in _names(presets):
         if name not in PRESETS:
@@ -121,6 +124,7 @@ def sequence(
             requests=requests,
             leaderless=leaderless,
             reads_back=reads_back,
+            counts_resources=counts_resources,
         )
 
     return declare

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from splitbrain.nemesis.sequences.definition import by_name, sequence
+import contextlib
+
+from splitbrain.nemesis.sequences.definition import PlayAbandoned, by_name, sequence
+from splitbrain.nemesis.sequences.faults import Started
 from splitbrain.nemesis.sequences.play import Play
 
 _HOP = 0.15
 """The delay of one message on slow links, in election timeouts."""
+_BACK_MS = 30_000
 
 
 @sequence(needs="partition", min_nodes=3)
@@ -46,11 +50,15 @@ async def sleeping_leader(play: Play) -> None:
         old = await play.leader("old leader", role=role)
         await play.burst(4)
         pause = await play.inject("pause", old)
-        await play.leader("new leader", besides=old, role=role)
-        await play.writes(8)
-        await play.burst(10, old, of=play.pick("reads", ""))
-        await play.heal(pause)
-        await play.burst(20)
+        await _wake_after_failover(play, old, role, pause)
+
+
+async def _wake_after_failover(play: Play, old: str, role: str, pause: Started) -> None:
+    await play.leader("new leader", besides=old, role=role)
+    await play.writes(8)
+    await play.burst(10, old, of=play.pick("reads", ""))
+    await play.heal(pause)
+    await play.burst(20)
 
 
 @sequence(needs="crash", uses=("delay", "disk-slow"), min_nodes=3)
@@ -133,14 +141,51 @@ async def clock_rollback(play: Play) -> None:
     for role in play.leader_roles:
         old = await play.leader("old leader", role=role)
         ahead_ms = play.pick(30_000, 2 * play.election_ms, 300_000)
-        await play.inject("clock-jump", old, delta_ms=ahead_ms)
+        await _jump(play, old, ahead_ms)
         await play.writes(15)
-        await play.inject("clock-jump", old, delta_ms=-ahead_ms)
+        await _jump(play, old, -ahead_ms)
         await play.writes(3)
         await play.crash(old)
         await play.recover(old)
         await play.writes(10)
         await play.reads(count=5)
+
+
+@sequence(
+    needs=("clock-jump", "outage"), uses=("partition", "pause"), min_nodes=3, presets="leases"
+)
+async def rewound_leader(play: Play) -> None:
+    """Sets a leader's clock back as it is cut off or paused, and then uses both leaders."""
+    outages = [name for name in ("partition", "pause") if play.has(name)]
+    if not outages:
+        raise PlayAbandoned("the test supports neither partitions nor pauses")
+    back_ms = max(_BACK_MS, 20 * play.election_ms)
+    # A leader that renews its lease after the jump may base it on the new time.
+    is_early = play.variant // len(outages) % 2 == 1
+    is_paused = outages[play.variant % len(outages)] == "pause"
+    for role in play.leader_roles:
+        old = await play.leader("old leader", role=role)
+        await play.writes(3)
+        await play.reads(old, count=3)
+        if is_early:
+            await _jump(play, old, -back_ms)
+        if is_paused:
+            pause = await play.inject("pause", old)
+            if not is_early:
+                await play.inject("clock-jump", old, delta_ms=-back_ms)
+            await _wake_after_failover(play, old, role, pause)
+        else:
+            await play.isolate(old)
+            if not is_early:
+                await _jump(play, old, -back_ms)
+            await _use_both_leaders(play, old, role)
+        await _jump(play, old, back_ms)
+
+
+async def _jump(play: Play, node: str, delta_ms: float) -> None:
+    """Move a node's clock. Clients read meanwhile, because an idle program may never check it."""
+    with contextlib.nullcontext() if play.is_simulated else play.load(of="reads"):
+        await play.inject("clock-jump", node, delta_ms=delta_ms)
 
 
 FAULT_SEQUENCES = by_name(
@@ -152,4 +197,5 @@ FAULT_SEQUENCES = by_name(
     forgetful_voter,
     partial_partition,
     clock_rollback,
+    rewound_leader,
 )

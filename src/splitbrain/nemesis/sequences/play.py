@@ -22,7 +22,11 @@ from splitbrain.checkers.result_text import counted
 from splitbrain.checkers.runs.plays import NO_NEW_CALL, with_particulars
 from splitbrain.contracts.director import ClientLoad
 from splitbrain.contracts.fault import Injection
-from splitbrain.contracts.substrate_capabilities import ReportsReadiness, provides
+from splitbrain.contracts.substrate_capabilities import (
+    CountsResources,
+    ReportsReadiness,
+    provides,
+)
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import HarnessError, RequestError
 from splitbrain.nemesis.faults.partition import cut_between
@@ -619,6 +623,24 @@ class Play:
             healing = "began to heal" if self._restarts_nodes else "healed"
             self._record(text=f"ended {names}" if faults else f"{healing} all faults")
         await self._faults.stop(ending)
+
+    # --- observations -----------------------------------------------------------------------------
+
+    async def count_resources(self, node: str) -> Mapping[str, int]:
+        """Return a real node's numbers of ``sockets``, other ``file descriptors`` and ``threads``."""
+        if not self._sequence.counts_resources:
+            raise self._mistake(
+                "calls count_resources, so it must declare counts_resources=True"
+            )
+        target = self._run.testbed.node(self._names([node])[0])
+        counts = await target.count_resources() if provides(target, CountsResources) else {}
+        if not counts:
+            raise PlayAbandoned("the processes of a node could not be inspected")
+        return counts
+
+    def report_lead(self, text: str) -> None:
+        """Add a suspicious observation to the verdict, without changing the exit code."""
+        self._record(text=text, is_lead=True)
 
     # --- helpers ----------------------------------------------------------------------------------
 

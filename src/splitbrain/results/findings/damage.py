@@ -32,6 +32,7 @@ from splitbrain.checkers.kinds import (
     is_unspecific,
     kind_id,
 )
+from splitbrain.checkers.runs.redundancy import LOST_REDUNDANCY
 from splitbrain.checkers.runs.replica_comparison import key_entry
 from splitbrain.checkers.verdict import INVALID, Anomaly, Result
 from splitbrain.history.op import Op
@@ -41,6 +42,7 @@ from splitbrain.results.anomaly_kinds import AnomalyKind, kinds_of, visible_ns
 STUCK: Final = {
     "no-progress": "earned",
     "no-answer": "earned",
+    LOST_REDUNDANCY: "earned",
     NOT_RECOVERED: REPLICAS,
     "pod-stuck": "pods",
     "pod-leaders": "pods",

@@ -107,6 +107,17 @@ class ContainerInstance(Instance):
         """Return the container's state according to the kernel."""
         return self.process_state()
 
+    async def count_resources(self) -> Mapping[str, int]:
+        """Count for the main process and its descendants. It adopts the container's orphans."""
+        if self.process_state() is None:
+            return {}
+        pids = [self.pid]
+        processes = await asyncio.to_thread(list, procfs.processes())
+        for process in sorted(processes, key=lambda each: (each.start, each.pid)):
+            if process.parent in pids:
+                pids.append(process.pid)
+        return procfs.resource_counts(pids)
+
     async def stop(self, timeout_s: float) -> None:
         """Send SIGTERM, followed by SIGKILL after ``timeout_s``."""
         await self._end("stop", timeout=max(1, round(timeout_s)))

@@ -24,6 +24,7 @@ import msgspec
 
 from splitbrain.contracts.node_assertions import NodeAssertions
 from splitbrain.contracts.substrate_capabilities import (
+    CountsResources,
     ExpectsExits,
     ReportsAssertions,
     ReportsPanics,
@@ -145,6 +146,10 @@ class Instance(abc.ABC):
     @abc.abstractmethod
     async def observe(self) -> ProcessState | None:
         """Return the current state of the instance's processes, or None if there are none."""
+
+    async def count_resources(self) -> Mapping[str, int]:
+        """See ``CountsResources``."""
+        return {}
 
     @abc.abstractmethod
     async def stop(self, timeout_s: float) -> None:
@@ -306,7 +311,7 @@ def _not_written(node: str, path: object, error: OSError) -> HostError:
     )
 
 
-class RealNode(ReportsPanics, ReportsAssertions, ExpectsExits, Generic[H]):
+class RealNode(CountsResources, ReportsPanics, ReportsAssertions, ExpectsExits, Generic[H]):
     """A node that runs as real processes. See ``contracts.testbed.Node``.
 
     If a node exits during a restart, ``NodeFailed`` is raised and the exit is also reported as a
@@ -588,6 +593,9 @@ class RealNode(ReportsPanics, ReportsAssertions, ExpectsExits, Generic[H]):
             processes=state.processes,
             **(await self._read_clocks() if has_clocks else {}),
         )
+
+    async def count_resources(self) -> Mapping[str, int]:
+        return {} if self._instance is None else await self._instance.count_resources()
 
     async def _read_clocks(self) -> dict[str, Any]:
         """Read the clocks a few times, and return the fastest and therefore most precise reading.

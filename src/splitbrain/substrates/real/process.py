@@ -157,6 +157,9 @@ class ProcessInstance(Instance, asyncio.Protocol):
             return None
         return ProcessState(f"{self.pid}:{self._start}", state.still, processes=state.alive)
 
+    async def count_resources(self) -> Mapping[str, int]:
+        return await asyncio.to_thread(self._tree.resource_counts)
+
     async def stop(self, timeout_s: float) -> None:
         """Send SIGTERM to the process group, then kill whatever remains after exit or timeout."""
         if self.program_state() != "absent":

@@ -168,6 +168,9 @@ class _RemoteInstance(Instance):
         )
         return self.state
 
+    async def count_resources(self) -> Mapping[str, int]:
+        return dict((await self._host.supervisor.call("resources"))["counts"])
+
     async def stop(self, timeout_s: float) -> None:
         """Send SIGTERM to the process group, then kill whatever remains after exit or timeout."""
         await self._host.supervisor.call("term", pid=self.pid)

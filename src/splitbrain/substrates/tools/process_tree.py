@@ -85,6 +85,9 @@ class ProcessTree:
             len(members) + has_hidden, not has_hidden and all(map(_is_stopped, members))
         )
 
+    def resource_counts(self) -> dict[str, int]:
+        return procfs.resource_counts(process.pid for process in self.members())
+
     def freeze(self, timeout_s: float = _FREEZE_S) -> bool:
         """Stop all processes. Return False if any is still running after ``timeout_s``.
 

@@ -21,7 +21,7 @@ import contextlib
 import os
 import shutil
 import signal
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from glob import glob
 from pathlib import Path
 from typing import NamedTuple
@@ -151,6 +151,25 @@ def find_program(name: str) -> str | None:
         return path
     versions = os.pathsep.join(sorted(glob("/usr/lib/*/*/bin"), reverse=True))
     return shutil.which(name, path=versions)
+
+
+def resource_counts(pids: Iterable[int]) -> dict[str, int]:
+    """Count what the processes hold together. The result is empty if one of them is not readable."""
+    counts = {"sockets": 0, "file descriptors": 0, "threads": 0}
+    for pid in pids:
+        try:
+            counts["threads"] += len(os.listdir(f"/proc/{pid}/task"))
+            for entry in os.scandir(f"/proc/{pid}/fd"):
+                with contextlib.suppress(FileNotFoundError):  # it has been closed
+                    is_socket = os.readlink(entry.path).startswith("socket:")
+                    counts["sockets" if is_socket else "file descriptors"] += 1
+        except (FileNotFoundError, ProcessLookupError):
+            continue
+        except PermissionError:
+            process = read_process(pid)
+            if process is not None and process.alive:
+                return {}
+    return counts
 
 
 def socket_inodes(pid: int) -> set[int]:

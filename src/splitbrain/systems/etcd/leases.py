@@ -20,6 +20,9 @@ class LeaseSession:
     async def grant_lease(self, lease: str, ttl_s: int) -> None:
         await self._member.ask(pb.LeaseGrantRequest(id=_id_of(lease), ttl=ttl_s))
 
+    async def renew_lease(self, lease: str) -> None:
+        await self._member.renew(_id_of(lease))
+
     async def revoke_lease(self, lease: str) -> None:
         await self._member.ask(pb.LeaseRevokeRequest(id=_id_of(lease)))
 

@@ -217,19 +217,27 @@ class Member:
         except Undetermined as error:  # only the login was sent, not the request
             raise Definite(error.code, error.detail) from None
 
-    async def renew(self, lease: int, *, timeout_s: float) -> None:
-        """Send one keep-alive for a lease, ignoring errors."""
+    async def renew(self, lease: int, *, timeout_s: float | None = None) -> None:
+        """Send one keep-alive for a lease. It raises the same errors as ``ask``."""
+        if self._access.user and not self._token:
+            await self._log_in()
         call = (await self._open_channel()).stream_stream(
             _KEEP_ALIVE,
             request_serializer=pb.LeaseKeepAliveRequest.SerializeToString,
             response_deserializer=pb.LeaseKeepAliveResponse.FromString,
-        )(timeout=timeout_s, metadata=self._login())
-        try:  # either error means that the call has ended
+        )(timeout=timeout_s or self._access.timeout_s, metadata=self._login())
+        try:
+            response = None
+            # Either error means that the call has ended.
             with contextlib.suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
                 await call.write(pb.LeaseKeepAliveRequest(id=lease))
-                await call.read()
+                response = await call.read()
+            if not isinstance(response, pb.LeaseKeepAliveResponse):
+                raise outcome(await call.code(), await call.details() or "")
         finally:
             call.cancel()
+        if response.ttl <= 0:
+            raise Definite("no-lease", "the keep-alive did not find the lease")
 
     @contextlib.asynccontextmanager
     async def watch_stream(self) -> AsyncIterator[Any]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Sequence
 from typing import Any, Final, TypeVar
 
@@ -270,7 +271,8 @@ class LockSession:
         """Send keep-alives without retries, so that a partition lets the lease expire."""
         while True:
             await asyncio.sleep(self._lease_s / _RENEWALS_PER_LEASE)
-            await self._member.renew(lease, timeout_s=self._lease_s)
+            with contextlib.suppress(Definite, Undetermined):
+                await self._member.renew(lease, timeout_s=self._lease_s)
 
     def _forget(self, name: str) -> None:
         _, renewal = self._leases.pop(name)

@@ -15,6 +15,8 @@ class ClusterNeeds(msgspec.Struct, frozen=True, kw_only=True):
         presets: those of its presets that change anything for the system.
         is_secondary: whether it isolates or pauses a leader, although the system has none. The
             sequences for such systems inject the same faults.
+        has_clock_faults, counts_resources: whether it is one of the few that look for clock bugs,
+            or for leaks.
         goes_first: whether it gets the first run to itself, because the system fails over so slowly
             that a run of several plays takes minutes to reach a verdict.
     """
@@ -24,6 +26,8 @@ class ClusterNeeds(msgspec.Struct, frozen=True, kw_only=True):
     has_crash_points: bool
     is_leaderless: bool
     is_secondary: bool = False
+    has_clock_faults: bool = False
+    counts_resources: bool = False
     goes_first: bool = False
 
 

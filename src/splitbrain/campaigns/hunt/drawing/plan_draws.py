@@ -33,6 +33,7 @@ from splitbrain.campaigns.hunt.drawing.scope import WORKLOADS
 from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.choices import SettingChoices
 from splitbrain.contracts.clients import DriverOptions
+from splitbrain.contracts.fault import CLOCK_FAULTS
 from splitbrain.contracts.option import Options
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.shared_options import RunOptions
@@ -385,6 +386,8 @@ def _needs_of(sequence: FaultSequence, spec: TestSpec, system: SystemUnderTest) 
         has_crash_points=sequence.crash_points,
         is_leaderless=sequence.leaderless,
         is_secondary=awaits_failover and not capabilities_of(system).has_leaders,
+        has_clock_faults=not CLOCK_FAULTS.isdisjoint(sequence.needs),
+        counts_resources=sequence.counts_resources,
         # No other sequence loses writes as directly.
         goes_first=sequence is divergent_log and is_slow,
     )

@@ -26,7 +26,7 @@ from splitbrain.results.findings.damage import (
     without_numbers,
 )
 from splitbrain.results.findings.identity import Identity
-from splitbrain.results.hunts import Cause, FailedRun, Finding, SequenceTally
+from splitbrain.results.hunts import Cause, FailedRun, Finding, Lead, SequenceTally
 from splitbrain.results.stored_result import stored_suspect
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
@@ -244,9 +244,9 @@ def tried_in(
 
 
 def played_in(
-    spec: TestSpec, plays: Iterable[PlayRecord]
+    spec: TestSpec, plays: Iterable[PlayRecord], command: str = ""
 ) -> Mapping[str, Mapping[str, SequenceTally]]:
-    """Return one run's part of ``HuntTotals.sequences``."""
+    """Return one run's part of ``HuntTotals.sequences``. ``command`` repeats the run."""
     tallies: dict[str, SequenceTally] = {}
     for play in plays:
         problem = without_numbers(without_particulars(play.problem))
@@ -254,6 +254,7 @@ def played_in(
             counted=int(not play.problem),
             problems={problem: 1} if play.problem else {},
             crash_points=play.crash_points,
+            leads=tuple(Lead(text, command) for text in play.leads),
         )
     return {spec.system: tallies} if tallies else {}
 

@@ -12,6 +12,7 @@ import msgspec
 
 from splitbrain.checkers.bands import effect_of, fault_bands, phase_marks
 from splitbrain.checkers.runs.plays import PlayRecord, plays
+from splitbrain.checkers.runs.redundancy import RedundancyRecord
 from splitbrain.contracts.capabilities import SelfManaged
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.system import election_s_of
@@ -40,6 +41,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
         unimplemented: a function of the workload that the client does not implement, or "".
         obstacle: if no operation succeeded, the likely reason. Otherwise "".
         plays: the plays of the run's fault sequences.
+        redundancy: whether the cluster could spare a minority at the end, if that was tried.
         preloads: the libraries of a simulated program that later runs can preload.
     """
 
@@ -50,6 +52,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
     unimplemented: str = ""
     obstacle: str = ""
     plays: tuple[PlayRecord, ...] = ()
+    redundancy: RedundancyRecord | None = None
     preloads: tuple[str, ...] = ()
 
 
@@ -100,6 +103,7 @@ def history_observation(run: StoredRun) -> Observation:
         unimplemented=_unimplemented(completions),
         obstacle=_obstacle(completions, run.events),
         plays=plays(run.history) if run.spec.sequences else (),
+        redundancy=RedundancyRecord.of(run.history),
     )
 
 

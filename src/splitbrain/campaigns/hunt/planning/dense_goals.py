@@ -1,8 +1,8 @@
 """Chooses the workloads and faults of dense runs, so that each vocabulary meets each fault.
 
 The vocabularies take turns. A run has two main faults, because few others reveal a bug alone. It
-adds up to three that no run has had, or else the one that its vocabulary has met least often for
-its weight.
+adds up to three that no run has had, beginning with clock faults, or else the one that its
+vocabulary has met least often for its weight.
 """
 
 from __future__ import annotations
@@ -59,8 +59,10 @@ class DenseGoals:
 
     def _faults(self, group: str, stream: Stream) -> tuple[str, ...]:
         def ranked(weights: Mapping[str, int]) -> list[str]:
-            def rank(name: str) -> tuple[bool, float]:
-                return name not in self._new, (1 + self._pairs[group, name]) / weights[name]
+            def rank(name: str) -> tuple[bool, bool, float]:
+                is_new = name in self._new
+                uses = (1 + self._pairs[group, name]) / weights[name]
+                return not is_new, not (is_new and name.startswith("clock")), uses
 
             return sorted(stream.shuffled(list(weights)), key=rank)
 

@@ -138,6 +138,8 @@ def _sequence_goals(
         plays = 1 if needs.goes_first else _FIRST_PLAYS
         if needs.has_crash_points:
             plays = PLAYS_PER_RUN if inventory.has_disk_calls else 1
+        elif needs.has_clock_faults or needs.counts_resources:  # each variant has another fault
+            plays = PLAYS_PER_RUN
         groups.append(
             [Sequences(workload, names, max(1, plays // len(names))) for names in _runs(group)]
         )
@@ -148,8 +150,8 @@ def groups_of(sequences: Mapping[str, ClusterNeeds]) -> dict[ClusterNeeds, list[
     """Group the sequences that need the same cluster.
 
     Those for systems without a leader come first, and the secondary ones last. Among the others,
-    ``goes_first`` and large groups are followed by those with crash points or many server settings,
-    which random runs are least likely to match.
+    ``goes_first`` and large groups are followed by those with clock faults, leaks, crash points or
+    many server settings, which random runs are least likely to match.
     """
     groups = defaultdict(list)
     for name, needs in sequences.items():
@@ -160,6 +162,8 @@ def groups_of(sequences: Mapping[str, ClusterNeeds]) -> dict[ClusterNeeds, list[
         rarity = len(needs.presets - {"many-keys"})
         if needs.has_crash_points:
             rarity += 2
+        if needs.has_clock_faults or needs.counts_resources:
+            rarity += 4
         return (
             needs.is_leaderless,
             not needs.is_secondary,

@@ -107,6 +107,7 @@ class HuntPlan:
         self._spent_s: dict[Track, float] = dict.fromkeys(self._batches, 0.0)
         self._finished_count = 0
         self._requeued: set[str] = set()
+        self._retried: set[str] = set()
         self._variants: Counter[str] = Counter()
         """The next variant of each sequence, counting the runs that have not finished."""
 
@@ -229,6 +230,25 @@ class HuntPlan:
             self._batches["sequences"].appendleft((replace(goal, names=names),))
         if not played:
             self._requeued.update(names)
+        self._retry_sequences(
+            goal, played - {play.sequence for play in plays if not play.problem}
+        )
+
+    def _retry_sequences(self, goal: Sequences, void: Collection[str]) -> None:
+        """Play the sequences that did not count once more, after the untried ones.
+
+        Those with clock faults come first, because few other runs can replace them.
+        """
+        names = tuple(name for name in goal.names if name in void and name not in self._retried)
+        if not names:
+            return
+        self._retried.update(names)
+        batches, batch = self._batches["sequences"], (replace(goal, names=names),)
+        needs = self._inventory.sequences.get(goal.workload, {}).get(names[0])
+        if needs is not None and needs.has_clock_faults:
+            batches.appendleft(batch)
+        else:
+            batches.append(batch)
 
     def _requeue_workloads(self, goals: Batch, run: RunResult | BrokenRun | None) -> None:
         """Queue the runs that could not share a cluster. After an error, any of them may cause it."""

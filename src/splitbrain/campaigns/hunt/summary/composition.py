@@ -33,13 +33,14 @@ from splitbrain.contracts.settings import duration_text
 from splitbrain.env.native_crash import CLIENT_PROGRAM_ADVICE
 from splitbrain.results.hunt_entries import entry_of
 from splitbrain.results.hunt_text import CLIENT_CRASHED, undecided_text
-from splitbrain.results.hunts import Finding, HuntOutput
+from splitbrain.results.hunts import Finding, HuntOutput, Lead
 from splitbrain.results.text import and_list, one_line_command, plural, with_verdict
 from splitbrain.results.verdict_layout import Entry, Form, Label, lay_out, paragraph, select
 
 _LINES_MAX: Final = 25
 """The findings get what the other lines of the brief form leave of this many."""
 _NAMES_MAX: Final = 2
+_LEADS_MAX: Final = 2
 
 
 def verdict_lines(
@@ -60,6 +61,7 @@ def verdict_lines(
     steps = _next_steps(request, result, output, form)
     entries = [
         *_error_entries(result),
+        *_lead_entries(output),
         *_earlier_entries(result, form),
         *tested_entries(output),
         *_effort_entries(result),
@@ -103,6 +105,18 @@ def _error_entries(result: HuntResult) -> Iterator[Entry]:
         yield Entry(Label.DETAIL, line)
     if result.lost_scheduler:
         yield Entry(Label.DETAIL, "the connection to the Dask scheduler was lost")
+
+
+def _leads(output: HuntOutput) -> list[Lead]:
+    return [lead for tally in output.sequences.values() for lead in tally.leads]
+
+
+def _lead_entries(output: HuntOutput) -> Iterator[Entry]:
+    for number, lead in enumerate(_leads(output)):
+        form = Form.BOTH if number < _LEADS_MAX else Form.FULL
+        yield from paragraph(Label.LEAD, lead.text, form)
+    if unlisted := _leads(output)[_LEADS_MAX:]:
+        yield Entry("", f"and {len(unlisted):,} more, which --verbose lists", Form.BRIEF)
 
 
 def _earlier_entries(result: HuntResult, form: Form) -> Iterator[Entry]:
@@ -151,6 +165,8 @@ def _next_steps(
     request: HuntRequest, result: HuntResult, output: HuntOutput, form: Form
 ) -> Iterator[str]:
     yield from _steps_for_findings(request, result.findings, form)
+    for lead in _leads(output)[:1]:
+        yield f"to repeat the first lead, which may be harmless: {one_line_command(lead.command)}"
     if result.unsupported or result.lost_scheduler:
         yield "fix the error, and hunt again"
         return

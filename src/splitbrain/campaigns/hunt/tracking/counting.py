@@ -42,10 +42,11 @@ def totals_of(
     if observation is not None or not spec.is_simulated:
         counted += HuntTotals(tried={faults_with(spec.vocabulary): tried["faults"]})
     if observation is not None:
+        command = run.again if isinstance(run, RunResult) else ""
         counted += HuntTotals(
             faults=len(observation.faults),
             failovers=observation.failovers,
-            sequences=played_in(spec, observation.plays),
+            sequences=played_in(spec, observation.plays, command),
         )
     if doubt:
         seconds = run.seconds if isinstance(run, RunResult) else 0.0

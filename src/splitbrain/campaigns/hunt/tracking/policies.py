@@ -397,9 +397,11 @@ class RealPolicy(HuntPolicy):
         self._state.queue.append(task)
 
     def _discard(self, reply: Reply) -> None:
-        """Delete a run without a failure, except the first with each reason for an unknown verdict."""
+        """Delete a run without a failure, unless it has a lead or a new reason for its doubt."""
         run = reply.value
         if not isinstance(run, RunResult) or run.directory is None:
+            return
+        if reply.observation and any(play.leads for play in reply.observation.plays):
             return
         if (
             not run.unknown

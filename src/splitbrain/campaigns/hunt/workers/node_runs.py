@@ -44,7 +44,12 @@ def run_on_nodes(
         return signals is not None and signals.count > 0
 
     result = run(
-        replace(test, recovers_when_stopped=is_hunt_over, shortens_waits=True),
+        replace(
+            test,
+            recovers_when_stopped=is_hunt_over,
+            shortens_waits=True,
+            probes_redundancy=True,
+        ),
         catalog,
         store=store,
         progress=observer.progress,
@@ -69,13 +74,14 @@ def check_abandoned_run(
 def _observe(
     result: RunResult, test: Test, catalog: Catalog, observer: Observer
 ) -> Observation:
-    """Summarize a checked run. Only a run that failed gets a report."""
+    """Summarize a checked run. Only a run with a failure or a lead gets a report."""
     assert result.directory is not None
     recording = result.in_memory or read_run(result.directory)  # it was checked in parts
-    if failures_of(result, test.spec):
+    observation = observer.observation(test, recording)
+    if failures_of(result, test.spec) or any(play.leads for play in observation.plays):
         report = recording.path / "report.html"
         write_run_report(recording, result.result, parts_of(recording.spec, catalog), report)
-    return observer.observation(test, recording)
+    return observation
 
 
 def shrink_finding(

@@ -253,6 +253,7 @@ class Supervisor:
             "flush": self.flush,
             "launch": self.launch,
             "state": self.state,
+            "resources": self.resources,
             "term": self.term,
             "freeze": self.freeze,
             "thaw": self.thaw,
@@ -323,6 +324,9 @@ class Supervisor:
     def state(self, request: Request) -> Request:
         """Return the number of the program's processes, and whether they are all stopped."""
         return {} if self.program is None else self.program.tree.state()._asdict()
+
+    def resources(self, request: Request) -> Request:
+        return {"counts": {} if self.program is None else self.program.tree.resource_counts()}
 
     def term(self, request: Request) -> Request:
         """Resume the program if it is stopped, and send SIGTERM to its process group."""
