@@ -711,7 +711,7 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
         "check the nodes' logs; if recovery is only slow, raise `--option recovery-seconds`",
     ),
     "lost-redundancy": UnknownReason(
-        "the cluster could not spare a minority of its nodes after the faults were healed",
+        "the cluster could not spare a minority after the faults were healed",
         "check the logs of the nodes that were not paused; if a node only catches up slowly, "
         "raise `--option recovery-seconds`",
     ),

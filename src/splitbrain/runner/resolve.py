@@ -213,9 +213,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         )
         needs_calls = any(each.requests for each in program.sequences.values())
         waiting = msgspec.structs.replace(waiting, needs_calls=needs_calls)
-    for name in split_list(run_options.essential_nodes or ""):
-        if name not in spec.nodes:
-            raise UnknownName("node in option essential-nodes", name, spec.nodes)
+    _check_essential_nodes(spec)
     # Raised last, because errors in the test itself take priority
     if not_installed is not None:
         raise not_installed
@@ -358,6 +356,12 @@ def _check_failover_time(spec: TestSpec, system: SystemUnderTest) -> None:
             "not apply to stacks or sharded systems; remove the option",
             option="failover-seconds",
         )
+
+
+def _check_essential_nodes(spec: TestSpec) -> None:
+    for name in split_list(RunOptions.of(spec).essential_nodes or ""):
+        if name not in spec.nodes:
+            raise UnknownName("node in option essential-nodes", name, spec.nodes)
 
 
 def _reject_misplaced_options(spec: TestSpec) -> None:
