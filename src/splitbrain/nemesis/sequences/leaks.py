@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from itertools import pairwise
@@ -87,6 +88,7 @@ async def _counts_after(play: Play, fault: str, target: str) -> _Counts:
     await play.heal()
     await play.reads(count=2)
     await play.writes(2)
+    gc.collect()  # gRPC keeps the connection of a failed call open until then, even after close()
     return await _quiet_counts(play)
 
 
