@@ -7,7 +7,7 @@ import contextlib
 import os
 import signal
 import time
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from typing import Final
 
@@ -74,13 +74,26 @@ class TomlDeployment(ServedByProgram):
             return True
         return False
 
-    def _address_of(self, node: str, port: str) -> str:
-        return self.testbed.client_address(node, port=port)
+    async def _output_of(
+        self, key: str, node: str, *, second: Mapping[str, str] = {}, subject: str = ""
+    ) -> str:
+        """Run one of the file's commands on this machine. Raise Definite if it fails.
 
-    async def _output_of(self, key: str, node: str) -> str:
-        """Run one of the file's commands on this machine. Raise Definite if it fails."""
-        values = self.system.placeholders(self.spec, self.testbed.node(node), self._address_of)
-        argv = values.argv(getattr(self.system.form, key))
+        Args:
+            subject: a node that the command names to the cluster, and so needs its own addresses
+                instead of those of a proxy or a published port.
+        """
+
+        def address_of(name: str, port: str) -> str:
+            if name != subject:
+                return self.testbed.client_address(name, port=port)
+            own = self.testbed.node(name)
+            return own.ports[port] if port else own.address
+
+        values = self.system.placeholders(
+            self.spec, self.testbed.node(node), address_of, second
+        )
+        argv = values.argv(self.system.form.commands[key])
         if provides(self.testbed, ConfinesClients):
             argv = list(self.testbed.confined(argv))
         process = await asyncio.create_subprocess_exec(
@@ -106,6 +119,18 @@ class TomlDeployment(ServedByProgram):
         if process.returncode:
             raise Definite("command-failed", self._awaited)
         return output.decode(errors="replace")
+
+    def _identifies(self, text: str, node: str) -> bool:
+        """Whether a text is a node's name, number, host, address or URL."""
+        location = text.rpartition("://")[2].rstrip("/")
+        own = self.testbed.node(node)
+        if location in (own.address, *own.ports.values()):
+            return True
+        names = [node]
+        if not self.spec.traits.shares_ip_address:
+            names.append(own.address.rpartition(":")[0])
+        number = str(self.spec.nodes.index(node) + 1)
+        return text == number or location.partition(":")[0] in names
 
 
 class DeploymentWithLeader(TomlDeployment):
@@ -149,12 +174,4 @@ class DeploymentWithLeader(TomlDeployment):
     async def _names_itself(self, node: str) -> bool:
         """Whether the command prints ``true`` for a node, or anything that identifies that node."""
         output = (await self._output_of("leader", node)).strip().strip('"')
-        location = output.rpartition("://")[2].rstrip("/")
-        own = self.testbed.node(node)
-        if location in (own.address, *own.ports.values()):
-            return True
-        names = [node]
-        if not self.spec.traits.shares_ip_address:
-            names.append(own.address.rpartition(":")[0])
-        number = str(self.spec.nodes.index(node) + 1)
-        return output.lower() in ("true", number) or location.partition(":")[0] in names
+        return output.lower() == "true" or self._identifies(output, node)

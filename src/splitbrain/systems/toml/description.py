@@ -6,7 +6,7 @@ import contextlib
 import os
 import shlex
 import shutil
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -23,8 +23,8 @@ from splitbrain.substrates.tools.keeper import WORKING_DIRECTORY
 from splitbrain.systems.client_program.command import has_client_program
 from splitbrain.systems.installation import Installation
 from splitbrain.systems.stack.templates import words_of
-from splitbrain.systems.toml.deployment import DeploymentWithLeader, TomlDeployment
-from splitbrain.systems.toml.form import SystemForm, named_nodes, read_form
+from splitbrain.systems.toml.form import Command, SystemForm, named_nodes, read_form
+from splitbrain.systems.toml.operations import deployment_class, operations_of
 from splitbrain.systems.toml.placeholders import Placeholders
 
 _EXECUTE_COPY: Final = 'chmod +x "$0" && exec "$0" "$@"'
@@ -50,7 +50,7 @@ def system_class(path: Path) -> type[TomlSystem]:
             settings={name: values[1:] for name, values in form.settings.items()},
             presets=presets,
         ),
-        "Deployment": DeploymentWithLeader if form.leader else TomlDeployment,
+        "Deployment": deployment_class(form),
     }
     return type(TomlSystem.__name__, (TomlSystem,), members)
 
@@ -122,11 +122,11 @@ class TomlSystem(SystemUnderTest):
                 "have. Use more nodes",
                 setting="nodes",
             )
-        keys = ["setup", "ready", "leader"]
+        keys, commands = self.form.local_keys, self.form.commands
         if spec.uses_local_programs:
             keys.append("command")
         for key in keys:
-            for program in words_of(getattr(self.form, key))[:1]:
+            for program in words_of(commands[key])[:1]:
                 self._require_program(spec, key, program)
 
     def _require_program(self, spec: TestSpec, key: str, program: str) -> None:
@@ -151,10 +151,15 @@ class TomlSystem(SystemUnderTest):
             for kind in form.fault_kinds
         }
         keeps_data = not limits.keys().isdisjoint((Fault.KILL, Fault.POWER))
-        return FaultModel(limits, restarts=keeps_data and bool(form.command))
+        restarts = keeps_data and bool(form.command)
+        return FaultModel(limits, also=operations_of(form), restarts=restarts)
 
     def placeholders(
-        self, spec: TestSpec, node: Node, address_of: Callable[[str, str], str]
+        self,
+        spec: TestSpec,
+        node: Node,
+        address_of: Callable[[str, str], str],
+        second: Mapping[str, str],
     ) -> Placeholders:
         chosen = self.variations.settings_for(spec)
         settings = {
@@ -167,9 +172,18 @@ class TomlSystem(SystemUnderTest):
             member=self.form.member,
             settings=settings,
             address_of=address_of,
+            second=second,
         )
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
+        role = self.form.bootstrap if node.name == spec.nodes[0] else self.form.join
+        return self.program_with(role, spec, node, links, {})
+
+    def program_with(
+        self, role: Command, spec: TestSpec, node: Node, links: Links, second: Mapping[str, str]
+    ) -> Program:
+        """Return a node's program, with the arguments for its role in the cluster."""
+
         def address_of(name: str, port: str) -> str:
             if name == node.name:
                 return node.ports[port] if port else node.address
@@ -178,8 +192,8 @@ class TomlSystem(SystemUnderTest):
         form = self.form
         if not form.command:  # a container keeps its own
             return Program(name=self.name)
-        values = self.placeholders(spec, node, address_of)
-        argv = values.argv(form.command_of(is_first=node.name == spec.nodes[0]))
+        values = self.placeholders(spec, node, address_of, second)
+        argv = values.argv(form.command_with(role))
         environment = {name: values.text(setting_text(text)) for name, text in form.env.items()}
         files = {name: values.text(text).encode() for name, text in form.files.items()}
         if spec.uses_local_programs:

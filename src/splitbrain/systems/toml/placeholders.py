@@ -18,6 +18,7 @@ class Placeholders(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         member: the template of an entry in ``{members}`` and ``{peers}``.
         address_of: takes a node and the name of a port, which is "" for the clients' port.
+        second: the second node of an operation, by the prefix of its placeholders, such as ``via``.
     """
 
     node: Node
@@ -25,6 +26,7 @@ class Placeholders(msgspec.Struct, frozen=True, kw_only=True):
     member: str
     settings: Mapping[str, str]
     address_of: Callable[[str, str], str]
+    second: Mapping[str, str] = {}
 
     def argv(self, command: Command) -> list[str]:
         """Split a command before it is filled in, so that a value stays one argument."""
@@ -45,6 +47,9 @@ class Placeholders(msgspec.Struct, frozen=True, kw_only=True):
             return ",".join(expand(self.member, partial(self._field, each)) for each in nodes)
         if other := OTHER_NODE.fullmatch(name):
             return self._field(other[1], other[2])
+        prefix, _, field = name.partition(".")
+        if field and prefix in self.second:
+            return self._field(self.second[prefix], field)
         return self._field(self.node.name, name)
 
     def _field(self, node: str, name: str) -> str:
