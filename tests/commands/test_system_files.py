@@ -25,6 +25,7 @@ command = "{sys.executable} -m splitbrain.skeletons.stand_in {{address}} {{data}
 client = "{CLIENT}"
 nodes = 1
 """
+MEMBERSHIP = "[membership]\nlist = 'true'\nremove = 'true'\nadd = 'true'\n"
 TOML = """
 name = "store"
 command = "true {number} {address} {raft.port} --peers={peers} {role} {data}"
@@ -120,6 +121,25 @@ def test_a_file_and_a_plugin_resolve_to_the_same_tests(tmp_path):
         ("[env]\nleader = 'true'", "leader is inside the table [env]"),
         ("[files]\n'../x' = ''", "invalid file name"),
         ("[options]\nkeyz = 1", "unknown option 'keyz'"),
+        ("transfer = 'true'", "expected the table [transfer]"),
+        ("[transfer]\ncommand = 'true'", "[transfer] requires leader"),
+        (
+            "[transfer]\ncommand = 'true'\nleader = 'true'",
+            "s.toml:7: leader is inside the table",
+        ),
+        (
+            "[snapshot]\ncommand = 'true'",
+            "s.toml:5: the table [snapshot] is missing the key probe",
+        ),
+        ("[snapshot]\nprob = 'true'", "s.toml:6: unknown key 'prob'"),
+        ("[snapshot]\nprobe = ' '", "snapshot.probe: the command is empty"),
+        ("[snapshot]\nprobe = 'ls | wc'", "needs a shell"),
+        (
+            "[snapshot]\ncommand = 'true'\nprobe = './x'",
+            "cannot execute './x' in snapshot.probe",
+        ),
+        (MEMBERSHIP, "is missing the key join"),
+        (MEMBERSHIP + "join = '{to.host}'", "s.toml:9: unknown placeholder 'to.host'"),
     ],
 )
 def test_a_mistake_is_rejected_before_the_run(invoke, one_line, lines, message):

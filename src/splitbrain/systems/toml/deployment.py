@@ -111,7 +111,9 @@ class TomlDeployment(ServedByProgram):
                 os.killpg(process.pid, signal.SIGKILL)
             await process.communicate()
             raise
-        printed = " ".join((output + errors).decode(errors="replace").split())
+        # After a failure, the error must not be cut off by a long text about the usage.
+        streams = (errors, output) if process.returncode else (output, errors)
+        printed = " ".join(b" ".join(streams).decode(errors="replace").split())
         self._awaited = (
             f"the {key} command for {node} exited with {process.returncode}, and printed "
             f"{printed[:_EXCERPT_MAX]!r}"
