@@ -114,8 +114,9 @@ class TomlDeployment(ServedByProgram):
         # After a failure, the error must not be cut off by a long text about the usage.
         streams = (errors, output) if process.returncode else (output, errors)
         printed = " ".join(b" ".join(streams).decode(errors="replace").split())
+        name = key.removesuffix(".command")
         self._awaited = (
-            f"the {key} command for {node} exited with {process.returncode}, and printed "
+            f"the {name} command for {node} exited with {process.returncode}, and printed "
             f"{printed[:_EXCERPT_MAX]!r}"
         )
         if process.returncode:
