@@ -33,7 +33,7 @@ from splitbrain.runner.sequence_selection import SequenceSupport
 from splitbrain.runner.specify import faults_of, make_spec, options_of
 from splitbrain.substrates.docker.compose.cluster_file import cluster_file
 from splitbrain.substrates.docker.options import DockerOptions
-from splitbrain.systems.client_program.command import has_client_program
+from splitbrain.systems.client_program.command import affordable_clients, has_client_program
 from splitbrain.systems.toml.description import TomlSystem
 from splitbrain.workloads.keys import KeyCount, KeyWindow
 from splitbrain.workloads.kv import KvOptions
@@ -119,6 +119,7 @@ class HuntScope:
         self._outside = {test.spec.workload: test.outside for test in tests}
         """The faults outside the fault model that the user has requested, by workload."""
         self.fault_kinds = len(tests[0].faults)
+        self.settings = {**affordable_clients(tests[0].spec), **settings}
         if docker.is_copy:  # before the time limit begins, and only once for all workers
             cluster_file(docker).build()
 
