@@ -3,7 +3,7 @@
     pip install coverage
     python benchmarks/hunt_coverage.py [--runs 500] [--first-seed 0] [--workload NAME] [--data FILE]
 
-The script draws one configuration for each seed, as a hunt does, and runs them all in this process.
+The script draws one random run for each seed, as a hunt does, and runs them all in this process.
 It prints every run that is not valid, and then the line and branch coverage of each package in
 ``cluster``. To list the lines that never ran, use ``coverage report --show-missing --data-file FILE``.
 
@@ -30,13 +30,14 @@ INVALID = 1
 def hunt(seeds: Iterable[int], workloads: Sequence[str]) -> Counter[str]:
     """Run the configuration of each seed, and count the verdicts."""
     # Imported here, so that module-level statements count as executed.
-    from splitbrain.campaigns.hunt.drawing.simulated import draw_configuration
+    from splitbrain.campaigns.hunt.planning.configurations import ConfigurationChoice, Target
     from splitbrain.runner.catalog import builtin
     from splitbrain.runner.run import run
 
     catalog, verdicts = builtin(), Counter[str]()
+    target = Target(workloads, {}, catalog)
     for seed in seeds:
-        spec = draw_configuration(seed, catalog, workloads=workloads)
+        spec = target.configuration(ConfigurationChoice(seed))
         result = run(spec, catalog, store=None).result
         verdicts[result.verdict] += 1
         if result.verdict != "valid":

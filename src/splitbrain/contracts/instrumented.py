@@ -61,6 +61,11 @@ class Instrumented:
         draws: a function that chooses random option values, based on the seed, for runs with
             ``--nemesis all``. If None, such runs randomize no options, and do not inject faults in
             overlapping groups (waves).
+        component_workloads: the workloads for the system's own components, which a simulated hunt
+            adds to its default ones.
+        race_options: the values of the system's options in a hunt's transaction races. If empty,
+            races draw the options as other runs do.
+        uses_sites: whether the system places replicas by site, so that a hunt draws a topology.
     """
 
     checks: Collection[str] = frozenset()
@@ -69,6 +74,9 @@ class Instrumented:
     faults_of: str = ""
     places: Mapping[str, CoveragePoint] = {}
     draws: Callable[[TestSpec], Mapping[str, Scalar]] | None = None
+    component_workloads: Sequence[str] = ()
+    race_options: Mapping[str, Sequence[Scalar]] = {}
+    uses_sites = False
 
     def times(self, spec: TestSpec) -> Mapping[str, float]:
         """Return the protocol's timeouts and intervals in seconds, for display in the report."""

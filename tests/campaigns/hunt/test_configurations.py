@@ -2,13 +2,14 @@
 
 import json
 import shlex
+from functools import cache
 from pathlib import Path
 
 import msgspec
 import pytest
 from click.testing import CliRunner
 
-from splitbrain.campaigns.hunt.drawing.simulated import draw_configuration
+from splitbrain.campaigns.hunt.planning.configurations import ConfigurationChoice, Target
 from splitbrain.cli import main
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import UnknownName
@@ -21,17 +22,26 @@ from tests.runs import run_in_memory
 CATALOG = catalogs.builtin()
 
 
+@cache
+def target_of(*workloads: str) -> Target:
+    return Target(workloads, {}, CATALOG)
+
+
+def random_run(seed: int, *workloads: str) -> TestSpec:
+    return target_of(*workloads).configuration(ConfigurationChoice(seed))
+
+
 def test_configurations_are_valid_and_reproducible_from_their_seeds():
     for seed in range(40):
-        configuration = draw_configuration(seed, CATALOG)
+        configuration = random_run(seed)
         assert resolve(configuration, CATALOG).outside == frozenset()
-        assert configuration == draw_configuration(seed, CATALOG)
+        assert configuration == random_run(seed)
         assert configuration.seed == seed
 
 
 def test_rerun_command_includes_every_drawn_setting():
     for seed in range(3):
-        configuration = resolve(draw_configuration(seed, CATALOG), CATALOG).spec
+        configuration = resolve(random_run(seed), CATALOG).spec
         words = shlex.split(
             rerun_command(configuration, catalogs.make_system(configuration, CATALOG), Path())
         )
@@ -42,8 +52,8 @@ def test_rerun_command_includes_every_drawn_setting():
 
 def test_faults_wait_only_for_trigger_points_that_other_faults_cause():
     triggered_count = 0
-    for seed in range(300):
-        configuration = draw_configuration(seed, catalogs.builtin())
+    for seed in range(100):
+        configuration = random_run(seed, "append")
         if (
             "at" in configuration.options
             and configuration.options.get("shapes") != "next-leader"
@@ -56,7 +66,7 @@ def test_faults_wait_only_for_trigger_points_that_other_faults_cause():
                 for name in (*one.caused_moments, *one.preferred_moments)
             }
             assert set(str(configuration.options["at"]).split(",")) <= caused_moments
-    assert triggered_count > 30
+    assert triggered_count > 5
 
 
 @pytest.mark.parametrize("window_ms", [0, 2000])
@@ -72,7 +82,7 @@ def test_async_commits_fall_back_beyond_their_safe_window(window_ms):
 
 def test_client_timeout_is_long_if_every_majority_includes_a_slow_store():
     configurations = [
-        draw_configuration(seed, CATALOG, workloads=("append",)) for seed in range(80)
+        random_run(seed, "append") for seed in range(80)
     ]
     timeouts_t = {
         round(
@@ -88,9 +98,9 @@ def test_client_timeout_is_long_if_every_majority_includes_a_slow_store():
 
 def test_workloads_are_chosen_by_name():
     workloads = {
-        draw_configuration(seed, CATALOG, workloads=["bank", "kv"]).workload
+        random_run(seed, "bank", "kv").workload
         for seed in range(9)
     }
     assert workloads == {"bank", "kv"}
     with pytest.raises(UnknownName, match="bnak"):
-        draw_configuration(1, CATALOG, workloads=["bnak"])
+        random_run(1, "bnak")

@@ -395,7 +395,7 @@ def test_failure_to_save_is_reported_once(tmp_path: Path) -> None:
         (("--minutes", "0"), 2, "0"),
         (("--minutes", "nan"), 2, "not a number"),
         (("--option", "kyes=3"), 2, "keys"),
-        (("--rate", "0"), 2, "--rate"),
+        (("--nemesis", "kil"), 2, "did you mean kill"),
     ],
 )
 def test_invalid_arguments_are_rejected_before_the_hunt_starts(

@@ -24,6 +24,7 @@ from splitbrain.contracts.shared_options import (
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.env.random import Random
 from splitbrain.nemesis.faults.clock import DriftOptions
+from splitbrain.substrates.sim.knobs import KnobOptions
 from splitbrain.systems.minitikv.node_roles import RoleOptions, has_pd
 from splitbrain.systems.minitikv.options import (
     InvariantOptions,
@@ -33,6 +34,8 @@ from splitbrain.systems.minitikv.options import (
     StoreOptions,
 )
 from splitbrain.systems.minitikv.workloads.front_ends import MONGODB, MYSQL
+from splitbrain.workloads.keys import StalenessOptions
+from splitbrain.workloads.mix import MixOptions
 
 _NON_DEFAULT_FRACTION = 0.25
 """The fraction of runs in which a knob differs from its default."""
@@ -245,6 +248,27 @@ _THROTTLES = frozenset({
     "pd-snapshot-every", "conflict-retries",
 })  # fmt: skip
 """Options that cost throughput. Together, they leave real nodes a few transactions per second."""
+RACE_OPTIONS: Mapping[str, tuple[Scalar, ...]] = {
+    # The few keys belong to different regions.
+    "split-keys": (2, 4),
+    "region-heartbeat-s": (0.3,),
+    # Most locks expire while their owners are still committing.
+    "lock-ttl-ms": (5, 20, 20, 500, 500),
+    "commit-path": ("2pc", "2pc", "parallel", "async", "async", "mixed", "group", "group"),
+    "txn-mode": ("optimistic", "optimistic", "both"),
+    "share-client": (False, True),
+    # No second replica repairs what a restart loses.
+    "replicas": (1,),
+    "check": (NO_CHECK,),
+    "snapshot-every": (1, 1, 1000),
+    "snapshot-tail": (0,),
+}
+_REAL_NODES = (3, 3, 3, 5)
+_SIMULATED_NODES = (*(3,) * 18, *(5,) * 8, *(4,) * 6, 1, 2, 6, 7)
+
+
+def hunt_nodes(spec: TestSpec) -> Sequence[int]:
+    return _SIMULATED_NODES if spec.is_simulated else _REAL_NODES
 
 
 _EXTREME_COUNTS = (0, 0, 0, 0, 0, 0, 1, 2)
@@ -281,26 +305,38 @@ _EXTREMES_TXN: Mapping[str, tuple[Scalar, ...]] = {
 }
 _THOROUGH = (*(False,) * 11, True)
 """Thorough checks make a run two to ten times as expensive."""
+_STALE_WORKLOADS = ("mix", "snapshot-reads", "versioned")
+_STALENESS_BOUND_S = 600.0
+"""The maximum age of a stale read. A replica can lag for as long as a fault lasts."""
 
 
 def _simulation_options(
     spec: TestSpec, choices: SettingChoices, *, with_pd: bool
 ) -> dict[str, Scalar]:
-    """Draw extreme values and thorough checks, which would make real nodes too slow."""
-    if not spec.is_simulated:
+    """Draw the options that would make real nodes or fault sequences too slow or too uncertain."""
+    if not spec.is_simulated or spec.sequences:
         return {}
     table = {**_EXTREMES, **(_EXTREMES_PD if with_pd else {})}
     table |= _EXTREMES_TXN if spec.vocabulary == "txn" else {}
     count = choices.choice("count of extremes", _EXTREME_COUNTS)
     names = choices.sample("extremes", tuple(table), count, count)
     options = {name: choices.choice(f"extreme {name}", table[name]) for name in names}
-    if not OutsideOptions.of(spec).outside and choices.choice("thorough", _THOROUGH):
+    options |= KnobOptions.named(sim_order=choices.choice("order", ("time", "time", "shuffled")))
+    if spec.workload == "mix":
+        options |= MixOptions.named(value_bytes=choices.choice("value bytes", (300, 300, 3000)))
+    if OutsideOptions.of(spec).outside:
+        return options
+    if choices.choice("thorough", _THOROUGH):
         options |= InvariantOptions.named(thorough_invariants=True)
+    if spec.workload in _STALE_WORKLOADS and choices.choice("stale", (False, False, True)):
+        options |= ConsistencyOptions.named(read_from="stale")
+        options |= StalenessOptions.named(staleness_bound=_STALENESS_BOUND_S)
     return options
 
 
 def _may_throttle(name: str, spec: TestSpec, choices: SettingChoices) -> bool:
-    return spec.is_simulated or choices.stream(f"throttle {name}").random() < 1 / 3
+    is_affordable = spec.is_simulated and not spec.sequences
+    return is_affordable or choices.stream(f"throttle {name}").random() < 1 / 3
 
 
 def _draw_from(

@@ -28,7 +28,13 @@ from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.history.history import History
 from splitbrain.substrates.docker.options import DockerOptions
-from splitbrain.systems.minitikv.knobs import drawn_knobs, drawn_options, hunt_options
+from splitbrain.systems.minitikv.knobs import (
+    RACE_OPTIONS,
+    drawn_knobs,
+    drawn_options,
+    hunt_nodes,
+    hunt_options,
+)
 from splitbrain.systems.minitikv.node_roles import (
     MEMBERS,
     ZONE,
@@ -52,7 +58,7 @@ from splitbrain.systems.minitikv.options import (
     check_outside,
 )
 from splitbrain.systems.minitikv.probes import probe_options
-from splitbrain.systems.minitikv.workloads.front_ends import check_installed
+from splitbrain.systems.minitikv.workloads.front_ends import MONGODB, MYSQL, check_installed
 
 if TYPE_CHECKING:  # imported lazily, so that listing systems stays fast
     from splitbrain.systems.minitikv.running import NodePlan
@@ -147,7 +153,11 @@ class MinitikvSystem(SelfManaged, Instrumented):
             "retries": {"clients": "cut"},
             "leases": {"lease-reads": True},
         },
+        nodes=hunt_nodes,
     )
+    component_workloads = ("edge", MYSQL, MONGODB)
+    race_options = RACE_OPTIONS
+    uses_sites = True
     places = COVERAGE_POINTS
     faults = FaultModel(
         {

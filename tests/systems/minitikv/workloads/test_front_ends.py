@@ -5,7 +5,7 @@ import importlib.util
 
 import pytest
 
-from splitbrain.campaigns.hunt.drawing.simulated import draw_configuration
+from splitbrain.campaigns.hunt.planning.configurations import Target
 from splitbrain.cluster.client.txn import Transaction
 from splitbrain.cluster.frontends import mongo_sessions
 from splitbrain.cluster.frontends.sql import sessions
@@ -85,7 +85,7 @@ def test_hunts_skip_the_front_ends_if_their_packages_are_missing(monkeypatch):
     monkeypatch.setattr(
         importlib.util, "find_spec", lambda name: None if name == "sqlglot" else find_spec(name)
     )
-    workloads = {draw_configuration(seed, CATALOG).workload for seed in range(60)}
+    workloads = set(Target((), {}, CATALOG).workloads)
     assert "edge" in workloads
     assert workloads.isdisjoint((MYSQL, MONGODB))
     with pytest.raises(NotInstalled, match=r"To install it, run: .*'sqlglot"):

@@ -1,4 +1,4 @@
-"""The values from which a hunt draws the runs of a program, on real nodes and in the simulator.
+"""The values from which a hunt draws its runs, on real nodes and in the simulator.
 
 Partitions and pauses usually outlast an election timeout, and kills leave a slow system time to
 start.
@@ -64,6 +64,7 @@ class Distributions(msgspec.Struct, frozen=True, kw_only=True):
             Otherwise the nodes would never be up for long enough to acknowledge a write.
         restart_interval_min_s: the shortest interval between crashes, whatever the startup time.
         operations_min: a run with faults lasts long enough to start this many operations.
+        transaction_cost: a transaction counts as this many operations, which makes its runs smaller.
         rates: the operations per second of a run with faults (0: no limit), or per election timeout
             if ``scales_rates``.
         calm_rates_hz, calm_lengths_s: for a run without faults, in which only requests can race.
@@ -93,6 +94,7 @@ class Distributions(msgspec.Struct, frozen=True, kw_only=True):
     restart_shares: Sequence[float] = (0.0,)
     restart_interval_min_s: float = 0.0
     operations_min: int = 0
+    transaction_cost: int = 1
     rates: Sequence[float]
     scales_rates: bool = False
     burst_sizes: Sequence[int] = ()
@@ -169,6 +171,7 @@ SIMULATED = Distributions(
     failover_intervals_t=(1.0, 2.0, 3.0, 4.0),
     restart_interval_min_s=0.3,  # a simulated interpreter takes up to 0.2 s to start
     operations_min=150,
+    transaction_cost=2,
     rates=(10.0, 20.0, 20.0, 40.0),
     scales_rates=True,
     burst_sizes=(1, 3, 6, 6),

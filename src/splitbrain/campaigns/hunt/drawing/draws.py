@@ -1,4 +1,4 @@
-"""Draws the configuration of a run of a program, on real nodes or in the simulator.
+"""Draws the configuration of a random run, on real nodes or in the simulator.
 
 The draws depend on each other, so they are made in this order: the workload, the number of nodes,
 the options of the workload and of the system, and finally the faults that the system withstands
@@ -36,6 +36,7 @@ from splitbrain.campaigns.hunt.drawing.fault_draws import (
     draw_crash,
     draw_faults,
 )
+from splitbrain.campaigns.hunt.drawing.instruments import instrument_options
 from splitbrain.campaigns.hunt.drawing.scope import WORKLOADS, HuntScope
 from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.choices import SettingChoices, sparse_choice
@@ -52,6 +53,7 @@ from splitbrain.contracts.system import (
     election_s_of,
     op_timeout_of,
 )
+from splitbrain.contracts.testbed import TOPOLOGIES
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.nemesis.faults.partition import PartitionOptions
@@ -89,6 +91,7 @@ _INTERVALS_MIN = 5
 _CRASH_LOOP_SHARE = 0.6
 _CRASH_LOOP_INTERVALS_T = (1.0, 2.0)
 """With shorter intervals, the nodes would acknowledge few writes."""
+_SITES, _SITES_SHARE, _SITE_DELAYS_MS = "3dc", 1 / 8, (1.0, 5.0)
 _KNOB_FAULTS: Mapping[str, Fault] = {
     **SimOptions.named(
         sim_duplicates=Fault.DUPLICATION,
@@ -142,7 +145,11 @@ class Draws:
         spec = self._with_cluster(plain, system, choices, hints)
         spec = self._with_faults(spec, system, choices, hints)
         spec = self._with_schedule(spec, system, choices)
-        return self._with_pace(spec, system, choices, hints)
+        spec = self._with_pace(spec, system, choices, hints)
+        return self._with_defaults(spec, instrument_options(spec, system, choices))
+
+    def _with_defaults(self, spec: TestSpec, options: Mapping[str, Scalar]) -> TestSpec:
+        return replace(spec, options={**self._scope.builtin(options), **spec.options})
 
     def _sometimes_extreme(self, draw: Callable[[SettingChoices], T], random: Random) -> T:
         """Call ``draw``, sometimes with extremes. A system's options keep to its declared values."""
@@ -160,9 +167,13 @@ class Draws:
         usual_counts = [counts[0]] * (values.usual_nodes_odds * len(counts))
         nodes = choices.choice("nodes", (*counts, *usual_counts))
         concurrency = max(choices.choice("concurrency", values.concurrency), nodes)
-        drawn = {"seed": plain.seed, "nodes": nodes, "concurrency": concurrency}
+        drawn: dict[str, Scalar] = {"seed": plain.seed, "nodes": nodes, "concurrency": concurrency}
         options = self._fixed_options(plain)
         options |= scope.builtin(self._workload_options(plain, choices, hints))
+        if self._has_sites(plain, system, nodes, choices):
+            drawn["topology"] = _SITES
+            delay_ms = choices.choice("site delay", _SITE_DELAYS_MS)
+            options |= scope.builtin(TestbedOptions.named(site_delay_ms=delay_ms))
         resolved = resolve(scope.spec(workload, drawn, options), self._catalog).spec
         options |= self._system_options(resolved, system, choices)
         targets = choices.choice("targets", values.targets)
@@ -170,8 +181,17 @@ class Draws:
             options |= scope.builtin(RotationOptions.named(targets=targets))
         return replace(scope.spec(workload, drawn, options), vocabulary=resolved.vocabulary)
 
+    def _has_sites(
+        self, plain: TestSpec, system: SystemUnderTest, nodes: int, choices: SettingChoices
+    ) -> bool:
+        """Whether to spread the nodes over sites, which affects where a system places replicas."""
+        is_useful = plain.is_simulated and instruments_of(system).uses_sites
+        is_possible = nodes >= len(TOPOLOGIES[_SITES]) and not plain.topology
+        return is_useful and is_possible and choices.stream("sites").random() < _SITES_SHARE
+
     def _fixed_options(self, plain: TestSpec) -> dict[str, Scalar]:
-        rests = plain.workload in WORKLOADS and plain.vocabulary in ("kv", "txn", "objects")
+        is_default = plain.workload in (*WORKLOADS, *self._scope.component_workloads)
+        rests = is_default and plain.vocabulary in ("kv", "txn", "objects")
         return self._scope.builtin({**self._values.options, **(_RESTING if rests else {})})
 
     def _system_options(
@@ -247,7 +267,8 @@ class Draws:
         self, spec: TestSpec, system: SystemUnderTest, choices: SettingChoices
     ) -> TestSpec:
         """Draw the options that depend on the faults. Without faults, remove the unused ones."""
-        options = _knobs(spec, system, choices) if spec.is_simulated else {}
+        knobs = draw_hunt_options(spec.nodes, choices) if spec.is_simulated else {}
+        options = without_forbidden_knobs(spec, system, knobs)
         if sizes := [size for size in self._values.burst_sizes if spec.nemesis or size > 1]:
             options |= RunOptions.named(burst_size=choices.choice("burst", sizes))
         if spec.nemesis:
@@ -312,12 +333,17 @@ class Draws:
         )
         return RunOptions.named(op_timeout=round(timeout_s, 3))
 
+    def _operation_cost(self, spec: TestSpec) -> int:
+        return self._values.transaction_cost if spec.vocabulary == "txn" else 1
+
     def _with_pace(
         self, spec: TestSpec, system: SystemUnderTest, choices: SettingChoices, hints: Hints
     ) -> TestSpec:
         """Draw the rate, the nemesis interval and the duration."""
         values, settings = self._values, self._scope.settings
         interval_s, stretch = spec.nemesis_interval_s, 1
+        cost = self._operation_cost(spec)
+        operations_min, operations_max = values.operations_min / cost, values.operations_max / cost
         if spec.nemesis:
             election_s = election_s_of(system, spec)
             if not interval_s:
@@ -329,12 +355,12 @@ class Draws:
                 choices.choice("length", values.lengths_t) * election_s,
                 choices.choice("length", values.intervals_max) * interval_s,
             )
-            length_s = max(length_s, values.operations_min / (rate_hz or inf))
+            length_s = max(length_s, operations_min / (rate_hz or inf))
         else:
             rate_hz = settings.get("rate") or choices.choice("rate", values.calm_rates_hz)
             length_s = min(
                 choices.choice("calm length", values.calm_lengths_s),
-                values.operations_max / rate_hz if rate_hz else inf,
+                operations_max / rate_hz if rate_hz else inf,
             )
         shortest_s, longest_s = values.length_range_s
         length_s = min(
@@ -344,7 +370,7 @@ class Draws:
             length_s = max(length_s, _INTERVALS_MIN * interval_s)
         length_s = max(length_s, spec.traits.delays.restart_s * len(spec.nemesis))
         length_s = settings.get("time_limit", float(round(length_s, values.length_digits)))
-        rate_hz = float(f"{min(rate_hz, values.operations_max / length_s):.2g}")
+        rate_hz = float(f"{min(rate_hz, operations_max / length_s):.2g}")
         return replace(
             spec,
             rate_hz=settings.get("rate", rate_hz),
@@ -378,6 +404,8 @@ def _crashes_only_node(spec: TestSpec) -> bool:
 
 
 def _can_await(event: str, spec: TestSpec, system: SystemUnderTest) -> bool:
+    if spec.is_simulated and not capabilities_of(system).has_program:
+        return False  # the simulator reports the events of programs only
     restarts = not {*RESTARTING, "restart"}.isdisjoint(spec.nemesis)
     if (event == RESTART and not restarts) or (
         event == DISK_CALL and not capabilities_of(system).is_external
@@ -391,10 +419,10 @@ def _may_overlap(spec: TestSpec, system: SystemUnderTest) -> bool:
     return not minority_kinds(system.faults(spec).kinds)
 
 
-def _knobs(
-    spec: TestSpec, system: SystemUnderTest, choices: SettingChoices
+def without_forbidden_knobs(
+    spec: TestSpec, system: SystemUnderTest, options: Mapping[str, Scalar]
 ) -> dict[str, Scalar]:
-    """Draw the simulator's timing settings, except those that are outside the fault model."""
+    """Leave out the simulator's options that are outside the fault model."""
     fault_model = system.faults(spec).kinds
 
     def is_suitable(fault: Fault) -> bool:
@@ -404,6 +432,6 @@ def _knobs(
 
     return {
         name: value
-        for name, value in draw_hunt_options(spec.nodes, choices).items()
+        for name, value in options.items()
         if name not in _KNOB_FAULTS or (value and is_suitable(_KNOB_FAULTS[name]))
     }

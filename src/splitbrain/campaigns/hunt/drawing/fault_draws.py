@@ -1,4 +1,4 @@
-"""Draws the kinds of faults for a run of a program.
+"""Draws the kinds of faults for a random run.
 
 The kinds come from three groups, and the size of one group does not affect the others:
 

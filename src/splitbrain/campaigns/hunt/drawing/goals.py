@@ -124,4 +124,20 @@ class EachService(msgspec.Struct, frozen=True):
         return "each service"
 
 
-Goal = Smoke | FullLoad | EachService | Sequences | ComposedFaults | DenseFaults
+class Race(msgspec.Struct, frozen=True):
+    """A simulation of contended transactions.
+
+    Attributes:
+        series: the seed that all races of a hunt share.
+        number: the number of earlier races in the series.
+    """
+
+    workload: str
+    series: int
+    number: int
+
+    def __str__(self) -> str:
+        return "transaction races"
+
+
+Goal = Smoke | FullLoad | EachService | Sequences | ComposedFaults | DenseFaults | Race

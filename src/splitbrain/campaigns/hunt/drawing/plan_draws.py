@@ -8,9 +8,14 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from splitbrain.campaigns.hunt.drawing import dense
+from splitbrain.campaigns.hunt.drawing import dense, races
 from splitbrain.campaigns.hunt.drawing.distributions import FAULT_OPTIONS
-from splitbrain.campaigns.hunt.drawing.draws import RETRY_TIMEOUT_T, Draws, Hints
+from splitbrain.campaigns.hunt.drawing.draws import (
+    RETRY_TIMEOUT_T,
+    Draws,
+    Hints,
+    without_forbidden_knobs,
+)
 from splitbrain.campaigns.hunt.drawing.fault_draws import LOST_REPLY, SILENT
 from splitbrain.campaigns.hunt.drawing.goals import (
     ClusterNeeds,
@@ -19,9 +24,11 @@ from splitbrain.campaigns.hunt.drawing.goals import (
     EachService,
     FullLoad,
     Goal,
+    Race,
     Sequences,
     Smoke,
 )
+from splitbrain.campaigns.hunt.drawing.instruments import instrument_options
 from splitbrain.campaigns.hunt.drawing.probing import (
     COMPOSED,
     PLAYS_PER_RUN,
@@ -33,6 +40,7 @@ from splitbrain.campaigns.hunt.drawing.scope import WORKLOADS
 from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.choices import SettingChoices
 from splitbrain.contracts.clients import DriverOptions
+from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.option import Options
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.shared_options import RunOptions
@@ -76,15 +84,18 @@ class PlanDraws(Draws):
 
     def draw_for(self, goal: Goal, seed: int, hints: Hints) -> TestSpec:
         """Return a configuration that meets the goal, or a random one if there is none."""
+        if isinstance(goal, Race):
+            with contextlib.suppress(RequestError, Unsupported):
+                if self._scope.allows(race := self._race(goal, seed)):
+                    return race
+            return self.draw(seed, hints)
         presets: list[str] = []
         if isinstance(goal, Sequences):
             sequences = [self._catalog.sequences[name] for name in goal.names]
             presets = [_ALWAYS, *(name for sequence in sequences for name in sequence.presets)]
         elif isinstance(goal, ComposedFaults):
             choices = SettingChoices(Random(seed).child("composed"))
-            workloads = [name for name in self._scope.plain if name not in hints.skipped]
-            workload = probe_workload(workloads or list(self._scope.plain), choices)
-            goal = replace(goal, workload=workload)
+            goal = replace(goal, workload=probe_workload(self._probe_workloads(hints), choices))
             presets = [_ALWAYS, *probe_presets(choices)]
         elif isinstance(goal, DenseFaults):
             choices = SettingChoices(Random(seed).child("dense"))
@@ -113,6 +124,13 @@ class PlanDraws(Draws):
                 if self._scope.allows(spec):
                     return spec
         return self.draw(seed, hints)
+
+    def _probe_workloads(self, hints: Hints) -> list[str]:
+        """Return the workloads for composed faults. A simulation prefers the cheap operations."""
+        plain = self._scope.plain
+        usable = [name for name in plain if name not in hints.skipped] or list(plain)
+        cheap = [name for name in usable if self._operation_cost(plain[name]) == 1]
+        return cheap or usable
 
     def survey(self, workload: str) -> tuple[dict[str, ClusterNeeds], dict[str, str]]:
         """Find out which sequences a workload can play with some number of nodes and some options.
@@ -151,6 +169,9 @@ class PlanDraws(Draws):
         scope = self._scope
         workloads = [name for name in scope.workloads if name not in hints.skipped]
         is_varied = getattr(goal, "is_varied", False)
+        sequences = goal.names if isinstance(goal, Sequences) else ()
+        if isinstance(goal, ComposedFaults):
+            sequences = (COMPOSED,)
         for attempt in range(_ATTEMPTS):
             random = Random(seed).child("plan").child(str(attempt))
             choices = SettingChoices(random)
@@ -169,12 +190,15 @@ class PlanDraws(Draws):
                 goal, drawn["nodes"]
             ):
                 per_node = min(per_node, dense.CLIENTS_PER_NODE)
+            if isinstance(goal, DenseFaults):
+                per_node //= self._operation_cost(plain)
             drawn["concurrency"] = max(10, per_node * drawn["nodes"])
             if isinstance(goal, Smoke) and goal.has_two_clients:
                 drawn["concurrency"] = 2
             options = self._fixed_options(plain)
             try:
                 default = resolve(scope.spec(workload, drawn, options), self._catalog).spec
+                default = replace(default, sequences=sequences)  # a system's draws may use them
                 if is_varied and not isinstance(goal, FullLoad):
                     draw = partial(self._drawn_options, default, system, hints)
                     options |= self._sometimes_extreme(draw, random)
@@ -241,9 +265,6 @@ class PlanDraws(Draws):
             if name in declared
         }
 
-    def _with_defaults(self, spec: TestSpec, options: Mapping[str, Scalar]) -> TestSpec:
-        return replace(spec, options={**self._scope.builtin(options), **spec.options})
-
     def _paced(self, spec: TestSpec, rate_hz: float, length_s: float) -> TestSpec:
         settings = self._scope.settings
         return replace(
@@ -292,7 +313,8 @@ class PlanDraws(Draws):
         spec = self._with_defaults(spec, dense.schedule_options(goal, choices))
         if spec.is_simulated:  # its random runs are already dense
             spec = self._with_schedule(spec, system, choices)
-            return self._with_pace(spec, system, choices, hints)
+            spec = self._with_pace(spec, system, choices, hints)
+            return self._with_defaults(spec, instrument_options(spec, system, choices))
         limit_s = scope.settings.get("time_limit", goal.limit_s - hints.startup_s)
         timing = dense.draw_timing(
             replace(goal, limit_s=limit_s),
@@ -311,6 +333,38 @@ class PlanDraws(Draws):
             options |= RotationOptions.named(quiet=timing.quiet_s)
         spec = replace(self._with_defaults(spec, options), nemesis_interval_s=timing.interval_s)
         return self._paced(spec, timing.rate_hz, timing.length_s)
+
+    def _race(self, goal: Race, seed: int) -> TestSpec:
+        scope, choices = self._scope, races.DealtChoices(goal, seed)
+        plain = scope.plain[goal.workload or scope.workloads[0]]
+        system = make_system(plain, self._catalog)
+        faults, counts = choices.choice("faults", races.FAULTS), scope.node_counts(plain)
+        drawn = {
+            "seed": seed,
+            "nodes": counts[0] if faults.has_usual_nodes else min(counts),
+            "concurrency": choices.choice("clients", races.CLIENTS),
+        }
+        options = self._fixed_options(plain)
+        if table := instruments_of(system).race_options:
+            own = {name: choices.choice(name, values) for name, values in table.items()}
+            options |= self._own(plain, own)
+        else:
+            spec = resolve(scope.spec(plain.workload, drawn, options), self._catalog).spec
+            options |= self._system_options(spec, system, choices)
+        spec = resolve(scope.spec(plain.workload, drawn, options), self._catalog).spec
+        election_s, possible = election_s_of(system, spec), scope.faults_for(spec)
+        spec = replace(spec, nemesis=tuple(name for name in faults.names if name in possible))
+        options = races.race_options(choices, election_s)
+        if spec.nemesis:
+            quiet_s = round(faults.quiet_t * election_s, 3)
+            options |= RotationOptions.named(rotation="storm", quiet=quiet_s)
+            interval_s = spec.nemesis_interval_s or round(faults.interval_t * election_s, 3)
+            spec = replace(spec, nemesis_interval_s=interval_s)
+        return self._paced(
+            self._with_defaults(spec, without_forbidden_knobs(spec, system, options)),
+            round(races.OPERATIONS_PER_T / election_s, 1),
+            round(faults.length_t * election_s, 3),
+        )
 
     def _on_each_service(self, fault: str, spec: TestSpec, system: SystemUnderTest) -> TestSpec:
         """Repeat one fault at a high rate of operations, so that it interrupts work in progress."""

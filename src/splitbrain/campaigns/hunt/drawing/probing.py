@@ -23,11 +23,8 @@ from splitbrain.contracts.system import SystemUnderTest, election_s_of
 from splitbrain.workloads.keys import KeyCount
 
 COMPOSED: Final = "composed-faults"
-COMPOSED_SHARE: Final = 1 / 3
-"""The part of a hunt's time that composed faults get."""
 PLAYS_PER_RUN: Final = 3
 """Many bugs need certain server settings, and each run draws them again."""
-PROBE_NODES: Final = (3, 3, 3, 3, 3, 4, 5, 5, 5)
 
 _WORKLOAD_WEIGHTS: Final[Mapping[str, float]] = {"register": 8, "kv": 1, "append": 2}
 """Unique writes keep a check fast, however many of them time out."""

@@ -1,4 +1,4 @@
-"""The workloads, nodes and faults that a hunt of a program may use, given the user's settings.
+"""The workloads, nodes and faults that a hunt may use, given the user's settings.
 
 The user's settings take priority over drawn ones. A drawn configuration may leave the fault model
 no further than those settings do, because the hunt would otherwise report failures that the system
@@ -20,6 +20,7 @@ from splitbrain.campaigns.hunt.drawing.omissions import (
 from splitbrain.contracts.clients import OperationOptions
 from splitbrain.contracts.deployment import client_factory
 from splitbrain.contracts.fault import Fault
+from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.option import Options
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.settings import DEFAULTS
@@ -30,7 +31,8 @@ from splitbrain.errors import RequestError, Unsupported
 from splitbrain.runner.catalog import Catalog, builtin, make_system
 from splitbrain.runner.resolve import abilities_of, resolve
 from splitbrain.runner.sequence_selection import SequenceSupport
-from splitbrain.runner.specify import faults_of, make_spec, options_of
+from splitbrain.runner.specify import faults_of, make_spec, options_of, with_simulator_version
+from splitbrain.runner.substrate_choice import simulated_system
 from splitbrain.substrates.docker.compose.cluster_file import cluster_file
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.systems.client_program.command import has_client_program
@@ -71,6 +73,7 @@ A workload whose checker detects more kinds of anomalies has a higher weight. ``
 because leases expire by design when their holder is delayed. ``leased-keys`` tests them instead.
 """
 _PLUGIN_WEIGHT = 10
+_COMPONENT_WEIGHT = 2
 
 
 class HuntScope:
@@ -82,6 +85,7 @@ class HuntScope:
 
     Attributes:
         workloads: the workloads to draw from, repeated by weight.
+        component_workloads: the default workloads that test a component of a simulated system.
         plain: each workload's test without any draws.
         given: the options that the user specified.
         draws_faults: whether the hunt may add faults to the user's ``named_faults``.
@@ -112,6 +116,10 @@ class HuntScope:
         named_faults = faults_of(settings.get("nemesis", "all"))
         self.draws_faults = "all" in named_faults
         self.named_faults = tuple(name for name in named_faults if name != "all")
+        self.component_workloads: Sequence[str] = ()
+        if self.is_simulated:
+            system, _ = simulated_system(settings, catalog)
+            self.component_workloads = instruments_of(system).component_workloads
         self.plain = {name: self._plain_spec(name) for name in workloads}
         self.workloads = tuple(workloads) or self._default_workloads()
         self.named_sequences = {name for spec in self.plain.values() for name in spec.sequences}
@@ -196,6 +204,7 @@ class HuntScope:
         errors: dict[str, RequestError | Unsupported] = {}
         own = [name for name in self.catalog.workloads if name not in builtin().workloads]
         weights = {name: weight for name, (weight, _) in WORKLOADS.items()}
+        weights |= dict.fromkeys(self.component_workloads, _COMPONENT_WEIGHT)
         weights |= dict.fromkeys(own, _PLUGIN_WEIGHT)
         for names in (weights, self.catalog.workloads):
             for name in names:
@@ -241,7 +250,8 @@ class HuntScope:
         """Build a spec from drawn settings and options, which the user's own take priority over."""
         nemesis = "all" if self._controls_servers else "none"
         settings = {"nemesis": nemesis, **drawn, **self.settings, "workload": workload}
-        return make_spec({**settings, "options": {**options, **self.given}}, self.catalog)
+        spec = make_spec({**settings, "options": {**options, **self.given}}, self.catalog)
+        return with_simulator_version(spec, self.catalog)
 
     def _plain_spec(self, workload: str) -> TestSpec:
         """Return a workload's test without any draws, with the first node count that works."""

@@ -11,7 +11,6 @@ import msgspec
 
 from splitbrain.campaigns.hunt.drawing.draws import Hints
 from splitbrain.campaigns.hunt.drawing.goals import Goal
-from splitbrain.campaigns.hunt.drawing.simulated_races import Race
 from splitbrain.campaigns.hunt.outcomes.code_coverage import CodeCoverage
 from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals
 from splitbrain.campaigns.hunt.outcomes.observations import Observation
@@ -37,12 +36,10 @@ class ConfigurationChoice(msgspec.Struct, frozen=True):
 
     Attributes:
         seed: the seed of both the configuration and its run.
-        hints: what the earlier runs of a program contribute.
+        hints: what the earlier runs contribute.
         goal: what the plan requires of the run, or None for a random run.
         step: the step of the hunt's plan, for the progress line.
         later: further runs, which use the cluster of this one if they can.
-        race: in a simulation of minitikv, the race that takes the place of a random run.
-        workloads: in such a simulation, the only workloads from which a random run may choose.
     """
 
     seed: int
@@ -50,8 +47,6 @@ class ConfigurationChoice(msgspec.Struct, frozen=True):
     goal: Goal | None = None
     step: str = ""
     later: tuple[ConfigurationChoice, ...] = ()
-    race: Race | None = None
-    workloads: tuple[str, ...] = ()
 
 
 class Chooser(Protocol):
@@ -94,8 +89,8 @@ class RandomRuns:
         """Do nothing."""
 
 
-class ProgramChooser:
-    """The chooser for a program, on real nodes or in the simulator.
+class PlannedRuns:
+    """The chooser that follows a plan, on real nodes or in the simulator.
 
     Args:
         example: any configuration of the hunt.
@@ -154,7 +149,7 @@ class ProgramChooser:
         observation: Observation | None,
         processor_s: float,
     ) -> None:
-        self._plan.learn(spec, run, observation)
+        self._plan.learn(spec, run, observation, processor_s)
         if observation is None:
             return
         for point in TriggerOptions.of(spec).points:

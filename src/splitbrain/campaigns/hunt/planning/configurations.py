@@ -4,7 +4,7 @@ A configuration is a plain TestSpec. Every random choice is stored as a flag or 
 ``splitbrain run`` can reproduce the run. Configurations stay within the system's fault model.
 
 A ``Chooser`` chooses the next seed, and ``Target`` turns it into a configuration with the user's
-settings. The draws themselves are in ``simulated_scope`` and ``draws``.
+settings. The draws themselves are in ``drawing``.
 """
 
 from __future__ import annotations
@@ -22,21 +22,15 @@ from splitbrain.campaigns.hunt.drawing.scope import HuntScope
 from splitbrain.campaigns.hunt.planning.chooser import (
     Chooser,
     ConfigurationChoice,
-    ProgramChooser,
+    PlannedRuns,
 )
 from splitbrain.campaigns.hunt.planning.inventory import Survey
 from splitbrain.campaigns.hunt.planning.plan import HuntPlan
-from splitbrain.campaigns.hunt.planning.simulated_plan import SimulatedPlan
-from splitbrain.campaigns.hunt.planning.simulated_scope import SimulatedScope
 from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.clients import OperationOptions
 from splitbrain.contracts.instrumented import instruments_of
-from splitbrain.contracts.settings import SETTINGS
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.substrate_traits import traits_of
-from splitbrain.errors import RequestError
 from splitbrain.runner.catalog import Catalog, make_system, make_workload
-from splitbrain.runner.draws import possible_faults
 from splitbrain.runner.faults import faults_of
 from splitbrain.runner.specify import options_of
 from splitbrain.runner.substrate_choice import hunt_candidates, prepared_on, simulated_system
@@ -45,8 +39,6 @@ from splitbrain.workloads.object_store.traffic import hunt_estimate
 
 _SAMPLES = 20
 """How many configurations are examined for the faults that they support."""
-_SIMULATED = frozenset({"system", "on", "bugs", "options", "load"})
-"""The settings that a system written for the simulator accepts. All others are drawn for each run."""
 
 
 class Target:
@@ -60,7 +52,6 @@ class Target:
 
     Attributes:
         real: the scope on real nodes, or None if the hunt is simulated.
-        simulates_program: whether the simulator runs the system's own ``program``.
         given_options: the names of the options that the user specified.
 
     Raises:
@@ -76,28 +67,19 @@ class Target:
         self._workloads = tuple(workloads)
         self._settings = settings
         self._catalog = catalog
-        self.real: HuntScope | None = None
-        self._scope: HuntScope | None = None
-        self.simulates_program = False
         for name in workloads:
             if name not in catalog.workloads:
                 raise catalog.unknown("workload", name, catalog.workloads)
-        substrates = hunt_candidates(settings, catalog)
-        if not all(traits_of(name).is_simulated for name in substrates):
-            self._scope = self.real = self._best_scope(substrates)
-            return
-        system, _ = simulated_system(settings, catalog)
-        if capabilities_of(system).has_program or settings.get("client_program"):
-            self._scope = HuntScope(workloads, settings, catalog)
-            self.simulates_program = True
-            return
-        if drawn_settings := sorted(settings.keys() - _SIMULATED):
-            raise RequestError(
-                f"{SETTINGS[drawn_settings[0]].flag} cannot be used with a simulated hunt, "
-                "which chooses this setting at random for each run. Remove the flag, or "
-                "select real nodes with --on"
-            )
-        self._simulated_scope = SimulatedScope(workloads, settings, catalog)
+        self._scope = self._best_scope(hunt_candidates(settings, catalog))
+        self.real = None if self._scope.is_simulated else self._scope
+
+    @property
+    def simulates_program(self) -> bool:
+        """Whether the simulator runs the system's own ``program``."""
+        if not self.simulated:
+            return False
+        system, _ = simulated_system(self._settings, self._catalog)
+        return capabilities_of(system).has_program or bool(self._settings.get("client_program"))
 
     @property
     def simulated(self) -> bool:
@@ -105,41 +87,34 @@ class Target:
 
     def chooser(self, seed: int, seconds: float = math.inf) -> Chooser:
         """Return the chooser for a hunt with this seed and time limit, which begins now."""
-        if self._scope is None:
-            return SimulatedPlan(seed, self._simulated_scope)
         plan = HuntPlan(self._survey.inventory(self.faults, self.fault_members), seconds)
-        return ProgramChooser(seed, self.configuration(ConfigurationChoice(0)), plan)
+        return PlannedRuns(seed, self.configuration(ConfigurationChoice(0)), plan)
 
     @cached_property
     def _survey(self) -> Survey:
-        assert self._scope is not None
         return Survey(self._scope)
 
     @property
     def sequences(self) -> tuple[str, ...]:
         """The fault sequences that the hunt can play."""
-        if self._scope is None:
-            return tuple(self._simulated_scope.sequences)
         return self._survey.sequences
 
     @cached_property
     def workloads(self) -> tuple[str, ...]:
         """The workloads that the hunt can run."""
-        if self._scope is not None:
-            return tuple(self._scope.plain)
-        return self._simulated_scope.workloads
+        return tuple(self._scope.plain)
 
     @cached_property
     def faults(self) -> tuple[str, ...]:
         """The faults that the hunt can inject. Some need a certain workload, size or option."""
         return tuple(
-            dict.fromkeys(name for sample in self._samples for name in self._faults_for(sample))
+            dict.fromkeys(name for sample in self._samples for name in self._scope.faults_for(sample))
         )
 
     @property
     def has_faults(self) -> bool:
         """Whether the hunt is meant to inject any fault."""
-        return bool(self.faults or (self._scope is not None and self._scope.named_sequences))
+        return bool(self.faults or self._scope.named_sequences)
 
     @cached_property
     def fault_members(self) -> Mapping[str, frozenset[str]]:
@@ -153,9 +128,7 @@ class Target:
         }
 
     def faults_by_vocabulary(self, skipped: Collection[str]) -> dict[str, list[str]]:
-        """Return the ``faults`` of a program that the workloads of each vocabulary can meet."""
-        if self._scope is None:
-            return {}
+        """Return the ``faults`` that the workloads of each vocabulary can meet."""
         possible: defaultdict[str, set[str]] = defaultdict(set)
         for spec in self._scope.plain.values():
             if spec.workload not in skipped:
@@ -169,35 +142,22 @@ class Target:
 
     @property
     def all_faults(self) -> tuple[str, ...]:
-        """``faults``, and those that the sequences of a program inject under other names."""
-        assert self._scope is not None
+        """``faults``, and those that the sequences inject under other names."""
         support = self._scope.sequence_support(next(iter(self._scope.plain.values())))
         return tuple(dict.fromkeys((*self.faults, *support.faults_for(self.sequences))))
 
     @cached_property
     def _samples(self) -> Sequence[TestSpec]:
-        if self._scope is not None and self._scope.named_sequences:
+        if self._scope.named_sequences:
             return list(self._scope.plain.values())  # sequences rule out random faults
         return [self.configuration(ConfigurationChoice(seed)) for seed in range(_SAMPLES)]
 
-    def _faults_for(self, spec: TestSpec) -> Sequence[str]:
-        if self._scope is not None:
-            return self._scope.faults_for(spec)
-        faults = possible_faults(spec, self._catalog, make_system(spec, self._catalog))
-        grouped = {member.name for fault in faults.values() for member in fault.members}
-        return [name for name in faults if name not in grouped]
-
     def left_out(self) -> dict[str, dict[str, str]]:
         """Return the workloads, faults and sequences that the hunt does not use, with the reasons."""
-        if self._scope is not None:
-            workloads = self._scope.left_out_workloads()
-            reasons = self._survey.reasons
-        else:
-            workloads = self._simulated_scope.left_out_workloads()
-            reasons = self._simulated_scope.left_out_sequences
+        workloads, reasons = self._scope.left_out_workloads(), self._survey.reasons
         richest = max(
             self._samples,
-            key=lambda sample: (len(set(self._faults_for(sample))), len(sample.nodes)),
+            key=lambda sample: (len(set(self._scope.faults_for(sample))), len(sample.nodes)),
         )
         faults = left_out_faults(richest, self.faults, self._catalog)
         sequences = {name: text for name, text in reasons.items() if name not in self.sequences}
@@ -205,7 +165,7 @@ class Target:
 
     def omitted_faults(self) -> list[str]:
         """Explain why main kinds of faults are never drawn."""
-        return [] if self._scope is None else self._scope.omitted_faults()
+        return self._scope.omitted_faults()
 
     def client_notes(self) -> list[str]:
         """Point out a client program whose workloads the hunt must find by trial."""
@@ -254,8 +214,6 @@ class Target:
 
     def configuration(self, choice: ConfigurationChoice) -> TestSpec:
         """Return the configuration that a choice identifies."""
-        if self._scope is not None and choice.goal is not None:
+        if choice.goal is not None:
             return PlanDraws(self._scope).draw_for(choice.goal, choice.seed, choice.hints)
-        if self._scope is not None:
-            return Draws(self._scope).draw(choice.seed, choice.hints)
-        return self._simulated_scope.configuration(choice)
+        return Draws(self._scope).draw(choice.seed, choice.hints)

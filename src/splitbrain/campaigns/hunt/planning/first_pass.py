@@ -1,4 +1,4 @@
-"""The runs that a program's hunt performs once: each workload without faults, and each sequence.
+"""The runs that a hunt performs once: each workload without faults, and each sequence.
 
 Sequences share a cluster if their presets have the same effect on the system.
 """
@@ -48,10 +48,10 @@ _RUNS_PER_CLUSTER = 6
 def opening_count(inventory: Inventory) -> int:
     """Return how many of the ``calm_batches`` precede all faults.
 
-    A hunt begins without faults if it is simulated, or if the system has no leader.
+    A hunt begins without faults if it is simulated and has few workloads, or if the system has no leader.
     """
     count = len(calm_batches(inventory))
-    if inventory.is_simulated:  # they take almost no time
+    if inventory.is_simulated and count <= _RUNS_PER_CLUSTER:  # they take almost no time
         return count
     if inventory.full_loads > _EARLY_FULL_LOADS:
         return _EARLY_FULL_LOADS

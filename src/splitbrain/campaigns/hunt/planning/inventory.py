@@ -1,4 +1,4 @@
-"""What the plan of a program's hunt can choose from."""
+"""What the plan of a hunt can choose from."""
 
 from __future__ import annotations
 

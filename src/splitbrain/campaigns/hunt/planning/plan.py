@@ -1,12 +1,13 @@
-"""The order of the runs in a hunt of a program.
+"""The order of the runs in a hunt.
 
-Four *tracks* share the clusters' time from the start, and the next run belongs to the one that is
-furthest behind its share:
+Several *tracks* share the clusters' time from the start, or in a simulation, the CPU time. The next
+run belongs to the track that is furthest behind its share:
 
 - dense runs, beginning with faults of the leader, or of each service of a stack
 - each fault sequence once, and then repeats with drawn settings and traffic
 - each workload without faults, and then random runs
 - composed faults
+- in a simulation of transactions, races
 """
 
 from __future__ import annotations
@@ -20,7 +21,14 @@ from typing import Literal
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.campaigns.hunt.drawing.goals import ComposedFaults, DenseFaults, Goal, Sequences
+from splitbrain.campaigns.hunt.drawing import races
+from splitbrain.campaigns.hunt.drawing.goals import (
+    ComposedFaults,
+    DenseFaults,
+    Goal,
+    Race,
+    Sequences,
+)
 from splitbrain.campaigns.hunt.outcomes.observations import Observation
 from splitbrain.campaigns.hunt.planning import first_pass
 from splitbrain.campaigns.hunt.planning.dense_goals import DenseGoals
@@ -34,7 +42,7 @@ from splitbrain.results.hunts import SequenceTally
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
 
-Track = Literal["dense", "sequences", "random", "composed"]
+Track = Literal["dense", "sequences", "random", "composed", "races"]
 
 _CLUSTER_SHARES: Mapping[Track, int] = {
     "dense": 38,
@@ -54,6 +62,7 @@ _SIMULATED_SHARES: Mapping[Track, int] = {
     "dense": 10,
     "random": 25,
     "composed": 30,
+    "races": 35,
 }
 _FIRST_ESTIMATE_S = 20.0
 _CHARGED_MAX = 3
@@ -99,9 +108,11 @@ class HuntPlan:
             "sequences": deque(first_pass.sequence_batches(inventory)),
             "random": deque(first_pass.calm_batches(inventory)),
             "composed": deque([(ComposedFaults(),)] if inventory.has_composed_faults else []),
+            "races": deque(),
         }
         """The first pass of each track."""
         self._dense = DenseGoals(inventory)
+        self._last_race: Race | None = None
         self._started: dict[int, _Started] = {}
         """The unfinished batches, by the seed of their first run."""
         self._spent_s: dict[Track, float] = dict.fromkeys(self._batches, 0.0)
@@ -141,6 +152,8 @@ class HuntPlan:
             goal = self._variation(stream, tallies)
         elif track == "composed":
             goal = ComposedFaults(is_varied=True)
+        elif track == "races":
+            goal = self._last_race = self._next_race(seed, skipped)
         if goal is not None and goal.workload in skipped:
             goal = replace(goal, workload="")
         if isinstance(goal, Sequences):
@@ -169,6 +182,14 @@ class HuntPlan:
         if not any(self._spent_s.values()):
             return _FIRST_ESTIMATE_S
         return sum(self._spent_s.values()) / self._finished_count
+
+    def _next_race(self, seed: int, skipped: Collection[str]) -> Race:
+        last, inventory = self._last_race, self._inventory
+        race = Race("", seed, 0) if last is None else replace(last, number=last.number + 1)
+        usable = set(inventory.workloads).difference(skipped)
+        workloads = [name for name in races.WORKLOADS if name in usable] or inventory.leads[:1]
+        choices = races.DealtChoices(race, seed)
+        return replace(race, workload=choices.choice("workload", workloads))
 
     def _continued(self, goal: Sequences, tallies: Mapping[str, SequenceTally]) -> Sequences:
         """Continue with the variants and the crash points that no run has played."""
@@ -200,7 +221,11 @@ class HuntPlan:
         return Sequences(stream.choice((workload, "")), names, rounds, is_varied=True)
 
     def learn(
-        self, spec: TestSpec, run: RunResult | BrokenRun | None, observation: Observation | None
+        self,
+        spec: TestSpec,
+        run: RunResult | BrokenRun | None,
+        observation: Observation | None,
+        processor_s: float = 0.0,
     ) -> None:
         """Take note of a finished run. The first run of a batch must be the last to be reported."""
         for batch in self._started.values():
@@ -209,7 +234,8 @@ class HuntPlan:
             return
         goal = started.goal
         charged_max_s = _CHARGED_MAX * max(self._typical_s, _FIRST_ESTIMATE_S)
-        self._spent_s[started.track] += min(self._clock() - started.began_s, charged_max_s)
+        run_s = processor_s if self._inventory.is_simulated else self._clock() - started.began_s
+        self._spent_s[started.track] += min(run_s, charged_max_s)
         self._finished_count += 1
         if isinstance(goal, Sequences) and not goal.is_varied:
             self._requeue_sequences(goal, observation)
@@ -252,4 +278,6 @@ def _shares_of(inventory: Inventory) -> dict[Track, int]:
         del shares["dense"]
     if not inventory.has_composed_faults:
         del shares["composed"]
+    if not inventory.full_loads:  # races also need transactions, and runs without faults
+        shares.pop("races", None)
     return shares

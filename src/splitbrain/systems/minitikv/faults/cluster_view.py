@@ -171,7 +171,8 @@ class MinitikvFaults(SystemFaults):
         return ("replace-store",) if replicas == 2 else ()
 
     def hunt_shapes(self, spec: TestSpec) -> Sequence[str]:
-        return ("isolate-pd-leader,isolate-pds,isolate-leader",) if has_pd(spec) else ()
+        with_pd = ("isolate-pd-leader,isolate-pds,isolate-leader",) if has_pd(spec) else ()
+        return (*with_pd, "next-leader") if spec.is_simulated else with_pd
 
     def must_recover(self, spec: TestSpec) -> bool:
         """Return False if regions merge up to their split size: a slow store may never catch up."""

@@ -1,14 +1,13 @@
 """The plan of a simulated hunt of minitikv, and hunts from outside."""
 
 import json
-from collections import Counter
 
 import pytest
 
-from splitbrain.campaigns.hunt.drawing.probing import COMPOSED
+from splitbrain.campaigns.hunt.drawing.goals import Race
 from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals
-from splitbrain.campaigns.hunt.planning.simulated_plan import SimulatedPlan
-from splitbrain.campaigns.hunt.planning.simulated_scope import SimulatedScope
+from splitbrain.campaigns.hunt.planning.chooser import ConfigurationChoice
+from splitbrain.campaigns.hunt.planning.configurations import Target
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.runner import catalog as catalogs
@@ -20,64 +19,43 @@ CATALOG = catalogs.builtin()
 OUTSIDE = {"outside": True}
 
 
-def planned_runs(scope: SimulatedScope, count: int, composed_s: float) -> list[TestSpec]:
-    """Return a hunt's first runs, of which all but those of composed faults take a second."""
-    plan, specs = SimulatedPlan(1, scope), []
+def planned(target: Target, count: int, race_s: float = 1.0) -> list[ConfigurationChoice]:
+    """Return a hunt's first choices, of which all but the races take one CPU second."""
+    chooser, choices = target.chooser(1), []
     for number in range(count):
-        spec = scope.configuration(plan.choose(number, HuntTotals()))
-        plan.learn(spec, None, None, composed_s if COMPOSED in spec.sequences else 1.0)
-        specs.append(spec)
-    return specs
+        choices.append(choice := chooser.choose(number, HuntTotals()))
+        processor_s = race_s if isinstance(choice.goal, Race) else 1.0
+        chooser.learn(TestSpec(workload="", seed=choice.seed), None, None, processor_s)
+    return choices
 
 
-def test_everything_is_tried_while_composed_faults_get_a_third_of_the_cpu_time():
-    scope = SimulatedScope((), {}, CATALOG)
-    specs = planned_runs(scope, 130, composed_s=2.0)
-    assert {spec.workload for spec in specs[:50]} == set(scope.workloads)
-    assert {spec.options["sim-version"] for spec in specs} == {LATEST_VERSION}
-    assert any((spec.concurrency, spec.rate_hz, spec.nemesis) == (2, 0, ()) for spec in specs)
-    plays = Counter(name for spec in specs for name in spec.sequences)
-    composed_runs = plays.pop(COMPOSED)
-    assert plays.keys() == scope.sequences.keys() - {COMPOSED}
-    assert len(plays) >= 22
-    assert 2 * composed_runs / (len(specs) + composed_runs) == pytest.approx(1 / 3, abs=0.02)
-    assert COMPOSED in specs[1].sequences
+def test_races_get_a_quarter_of_the_cpu_time_and_soon_cover_their_settings():
+    target = Target(("kv", "append", "bank"), {"options": {"lock-ttl-ms": 77}}, CATALOG)
+    choices = planned(target, 100, race_s=0.25)
+    races = [choice for choice in choices if isinstance(choice.goal, Race)]
+    races_s = 0.25 * len(races)
+    assert races_s / (races_s + len(choices) - len(races)) == pytest.approx(1 / 4, abs=0.05)
+    specs = [target.configuration(choice) for choice in races[:8]]
+    assert {spec.workload for spec in specs[:2]} == {"append", "bank"}
+    assert {spec.options["commit-path"] for spec in specs} >= {"2pc", "async", "group"}
+    assert {name for spec in specs for name in spec.nemesis} >= {"kill", "gc", "client-net"}
+    fixed = ("replicas", "lock-ttl-ms", "sim-version")
+    assert {tuple(map(spec.options.get, fixed)) for spec in specs} == {(1, 77, LATEST_VERSION)}
 
 
-def test_sequences_are_repeated_with_the_other_kind_of_workload():
-    scope = SimulatedScope((), {"options": OUTSIDE}, CATALOG)
-    specs = planned_runs(scope, 140, composed_s=2.0)
-    leases = [spec for spec in specs if spec.sequences == ("expired-lease",)]
-    assert [spec.vocabulary for spec in leases] == ["kv", "txn"]
-    assert leases[0].options["sequence-rounds"] > 1
-
-
-def test_races_get_a_quarter_of_a_hunt_from_outside_and_soon_cover_their_settings():
-    scope = SimulatedScope((), {"options": {**OUTSIDE, "lock-ttl-ms": 77}}, CATALOG)
-    plan = SimulatedPlan(1, scope)
-    choices = [plan.choose(number, HuntTotals()) for number in range(48)]
-    races = [scope.configuration(choice) for choice in choices if choice.race]
-    assert len(races) == 12
-    assert {spec.workload for spec in races[:2]} == {"append", "bank"}
-    assert {spec.options["commit-path"] for spec in races[:8]} >= {"2pc", "async", "group"}
-    assert {name for spec in races for name in spec.nemesis} >= {"kill", "gc", "client-net"}
-    assert {(spec.options["replicas"], spec.options["lock-ttl-ms"]) for spec in races} == {
-        (1, 77)
-    }
-    single_keys = [scope.configuration(choice) for choice in choices if choice.workloads]
-    assert [spec.vocabulary for spec in single_keys] == ["kv"] * 6
-
-
-def test_settings_for_random_faults_turn_the_sequences_off():
-    scope = SimulatedScope(("kv",), {"options": {"rotation": "chains"}}, CATALOG)
-    assert not any(spec.sequences for spec in planned_runs(scope, 5, composed_s=1.0))
-    assert "random faults" in scope.left_out_sequences[COMPOSED]
+def test_races_keep_to_the_settings_of_the_user():
+    target = Target(("bank",), {"nemesis": "none", "nodes": 2, "rate": 7}, CATALOG)
+    races = [choice for choice in planned(target, 20) if isinstance(choice.goal, Race)]
+    specs = [target.configuration(choice) for choice in races]
+    assert len(specs) >= 6
+    assert {(spec.nemesis, len(spec.nodes), spec.rate_hz) for spec in specs} == {((), 2, 7)}
 
 
 def test_a_hunt_from_outside_uses_nothing_internal():
-    scope = SimulatedScope((), {"options": OUTSIDE}, CATALOG)
-    assert "timestamps" in scope.left_out_workloads()["mix"]
-    for spec in planned_runs(scope, 40, composed_s=4.0):
+    target = Target((), {"options": OUTSIDE}, CATALOG)
+    assert "timestamps" in target.left_out()["workloads"]["mix"]
+    choices = [*planned(target, 20), *map(ConfigurationChoice, range(20))]
+    for spec in map(target.configuration, choices):
         test = resolve(spec, CATALOG)
         assert test.workload.checkers.keys().isdisjoint(
             {"replicas", "timestamps", "invariants"}
