@@ -321,7 +321,9 @@ def _simulation_options(
     count = choices.choice("count of extremes", _EXTREME_COUNTS)
     names = choices.sample("extremes", tuple(table), count, count)
     options = {name: choices.choice(f"extreme {name}", table[name]) for name in names}
-    options |= KnobOptions.named(sim_order=choices.choice("order", ("time", "time", "shuffled")))
+    options |= KnobOptions.named(
+        sim_order=choices.choice("order", ("time", "time", "shuffled"))
+    )
     if spec.workload == "mix":
         options |= MixOptions.named(value_bytes=choices.choice("value bytes", (300, 300, 3000)))
     if OutsideOptions.of(spec).outside:

@@ -167,7 +167,11 @@ class Draws:
         usual_counts = [counts[0]] * (values.usual_nodes_odds * len(counts))
         nodes = choices.choice("nodes", (*counts, *usual_counts))
         concurrency = max(choices.choice("concurrency", values.concurrency), nodes)
-        drawn: dict[str, Scalar] = {"seed": plain.seed, "nodes": nodes, "concurrency": concurrency}
+        drawn: dict[str, Scalar] = {
+            "seed": plain.seed,
+            "nodes": nodes,
+            "concurrency": concurrency,
+        }
         options = self._fixed_options(plain)
         options |= scope.builtin(self._workload_options(plain, choices, hints))
         if self._has_sites(plain, system, nodes, choices):
@@ -343,7 +347,10 @@ class Draws:
         values, settings = self._values, self._scope.settings
         interval_s, stretch = spec.nemesis_interval_s, 1
         cost = self._operation_cost(spec)
-        operations_min, operations_max = values.operations_min / cost, values.operations_max / cost
+        operations_min, operations_max = (
+            values.operations_min / cost,
+            values.operations_max / cost,
+        )
         if spec.nemesis:
             election_s = election_s_of(system, spec)
             if not interval_s:

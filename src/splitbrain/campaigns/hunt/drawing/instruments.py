@@ -56,7 +56,7 @@ def _trigger_options(
     halfway = [name for name in points if instruments.places[name].halfway]
     if instruments.faults_of:
         halfway = [name for name in points if any(name in it.caused_moments for it in faults)]
-    if not (share and halfway and choices.choice("halfway", (False, True))):
+    if not (share and halfway and choices.choice("halfway", (False, True, True))):
         return TriggerOptions.named(moments=share)
     awaited = [
         *choices.sample("awaited", halfway, 1, _AWAITED_MAX),

@@ -89,19 +89,10 @@ class PlanDraws(Draws):
                 if self._scope.allows(race := self._race(goal, seed)):
                     return race
             return self.draw(seed, hints)
-        presets: list[str] = []
-        if isinstance(goal, Sequences):
-            sequences = [self._catalog.sequences[name] for name in goal.names]
-            presets = [_ALWAYS, *(name for sequence in sequences for name in sequence.presets)]
-        elif isinstance(goal, ComposedFaults):
+        if isinstance(goal, ComposedFaults):
             choices = SettingChoices(Random(seed).child("composed"))
             goal = replace(goal, workload=probe_workload(self._probe_workloads(hints), choices))
-            presets = [_ALWAYS, *probe_presets(choices)]
-        elif isinstance(goal, DenseFaults):
-            choices = SettingChoices(Random(seed).child("dense"))
-            presets = [_ALWAYS, *probe_presets(choices)]
-            if LOST_REPLY in goal.names:
-                presets.append("retries")
+        presets = self._presets(goal, seed)
         for attempt, (spec, system, choices) in enumerate(
             self._clusters(goal, seed, hints, presets)
         ):
@@ -124,6 +115,17 @@ class PlanDraws(Draws):
                 if self._scope.allows(spec):
                     return spec
         return self.draw(seed, hints)
+
+    def _presets(self, goal: Goal, seed: int) -> list[str]:
+        if isinstance(goal, Sequences):
+            sequences = [self._catalog.sequences[name] for name in goal.names]
+            return [_ALWAYS, *(name for sequence in sequences for name in sequence.presets)]
+        if isinstance(goal, ComposedFaults):
+            return [_ALWAYS, *probe_presets(SettingChoices(Random(seed).child("composed")))]
+        if isinstance(goal, DenseFaults):
+            presets = [_ALWAYS, *probe_presets(SettingChoices(Random(seed).child("dense")))]
+            return [*presets, "retries"] if LOST_REPLY in goal.names else presets
+        return []
 
     def _probe_workloads(self, hints: Hints) -> list[str]:
         """Return the workloads for composed faults. A simulation prefers the cheap operations."""
@@ -185,16 +187,7 @@ class PlanDraws(Draws):
                 drawn["nodes"] = counts[attempt]
             elif isinstance(goal, FullLoad) and attempt < _ATTEMPTS // 2:
                 drawn["nodes"] = counts[0]
-            per_node = self._values.sequence_clients if presets else 1
-            if isinstance(goal, DenseFaults) and not dense.has_spare_clients(
-                goal, drawn["nodes"]
-            ):
-                per_node = min(per_node, dense.CLIENTS_PER_NODE)
-            if isinstance(goal, DenseFaults):
-                per_node //= self._operation_cost(plain)
-            drawn["concurrency"] = max(10, per_node * drawn["nodes"])
-            if isinstance(goal, Smoke) and goal.has_two_clients:
-                drawn["concurrency"] = 2
+            drawn["concurrency"] = self._clients(goal, plain, drawn["nodes"])
             options = self._fixed_options(plain)
             try:
                 default = resolve(scope.spec(workload, drawn, options), self._catalog).spec
@@ -211,6 +204,17 @@ class PlanDraws(Draws):
                 continue
             if spec.level == default.level or not isinstance(goal, FullLoad):
                 yield self._with_presets(spec, system, presets), system, choices
+
+    def _clients(self, goal: Goal, plain: TestSpec, nodes: int) -> int:
+        if isinstance(goal, Smoke) and goal.has_two_clients:
+            return 2
+        has_presets = isinstance(goal, Sequences | ComposedFaults | DenseFaults)
+        per_node = self._values.sequence_clients if has_presets else 1
+        if isinstance(goal, DenseFaults):
+            if not dense.has_spare_clients(goal, nodes):
+                per_node = min(per_node, dense.CLIENTS_PER_NODE)
+            per_node //= self._operation_cost(plain)
+        return max(10, per_node * nodes)
 
     def _drawn_options(
         self, spec: TestSpec, system: SystemUnderTest, hints: Hints, choices: SettingChoices

@@ -108,7 +108,9 @@ class Target:
     def faults(self) -> tuple[str, ...]:
         """The faults that the hunt can inject. Some need a certain workload, size or option."""
         return tuple(
-            dict.fromkeys(name for sample in self._samples for name in self._scope.faults_for(sample))
+            dict.fromkeys(
+                name for sample in self._samples for name in self._scope.faults_for(sample)
+            )
         )
 
     @property

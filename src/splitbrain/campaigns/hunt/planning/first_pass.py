@@ -48,7 +48,7 @@ _RUNS_PER_CLUSTER = 6
 def opening_count(inventory: Inventory) -> int:
     """Return how many of the ``calm_batches`` precede all faults.
 
-    A hunt begins without faults if it is simulated and has few workloads, or if the system has no leader.
+    A hunt begins without faults if it simulates few workloads, or if the system has no leader.
     """
     count = len(calm_batches(inventory))
     if inventory.is_simulated and count <= _RUNS_PER_CLUSTER:  # they take almost no time
