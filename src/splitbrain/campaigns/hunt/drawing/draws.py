@@ -78,6 +78,10 @@ _RESTING = RunOptions.named(served_clients="rest")
 
 This suits only clients that do not depend on each other, as a watcher depends on the writers.
 """
+_SLOW_RECOVERY = RunOptions.named(recovery_seconds=180)
+"""With conflicts and simulated delays, a healthy cluster may take long to serve every client."""
+_LOCK_CLIENTS_MAX = 5
+"""Every client must acquire a lock before the run ends, and more clients mean longer waits."""
 _RETRY_ROTATIONS = ("storm", "storm", "storm", "turns")
 RETRY_TIMEOUT_T = 5.0
 """A retry is most likely to go wrong if a failover occurs while its reply is being lost."""
@@ -167,6 +171,7 @@ class Draws:
         usual_counts = [counts[0]] * (values.usual_nodes_odds * len(counts))
         nodes = choices.choice("nodes", (*counts, *usual_counts))
         concurrency = max(choices.choice("concurrency", values.concurrency), nodes)
+        concurrency = self._affordable_clients(plain, concurrency)
         drawn: dict[str, Scalar] = {
             "seed": plain.seed,
             "nodes": nodes,
@@ -196,7 +201,14 @@ class Draws:
     def _fixed_options(self, plain: TestSpec) -> dict[str, Scalar]:
         is_default = plain.workload in (*WORKLOADS, *self._scope.component_workloads)
         rests = is_default and plain.vocabulary in ("kv", "txn", "objects")
-        return self._scope.builtin({**self._values.options, **(_RESTING if rests else {})})
+        options = {**self._values.options, **(_RESTING if rests else {})}
+        if _simulates_transactions(plain):
+            options |= _SLOW_RECOVERY
+        return self._scope.builtin(options)
+
+    def _affordable_clients(self, plain: TestSpec, clients: int) -> int:
+        is_slow = plain.workload == "lock" and _simulates_transactions(plain)
+        return min(clients, _LOCK_CLIENTS_MAX) if is_slow else clients
 
     def _system_options(
         self, spec: TestSpec, system: SystemUnderTest, choices: SettingChoices
@@ -402,6 +414,10 @@ class Draws:
         limit_s = self._scope.settings.get("time_limit", longest_s)
         interval_s = min(interval_s, max(limit_s / _INTERVALS_MIN, _INTERVAL_MIN_S))
         return interval_s, values.chain_factor if is_silent and rotation == "chains" else 1
+
+
+def _simulates_transactions(spec: TestSpec) -> bool:
+    return spec.is_simulated and spec.vocabulary == "txn"
 
 
 def _crashes_only_node(spec: TestSpec) -> bool:

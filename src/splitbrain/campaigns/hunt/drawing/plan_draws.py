@@ -214,7 +214,7 @@ class PlanDraws(Draws):
             if not dense.has_spare_clients(goal, nodes):
                 per_node = min(per_node, dense.CLIENTS_PER_NODE)
             per_node //= self._operation_cost(plain)
-        return max(10, per_node * nodes)
+        return self._affordable_clients(plain, max(10, per_node * nodes))
 
     def _drawn_options(
         self, spec: TestSpec, system: SystemUnderTest, hints: Hints, choices: SettingChoices

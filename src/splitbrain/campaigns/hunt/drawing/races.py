@@ -32,8 +32,7 @@ _TIMEOUTS_T: Final = (0.6, 1.0)
 _OPTIONS: Final[Mapping[str, Sequence[Scalar]]] = {
     **SimOptions.named(sim_client_loss=(0.0, 0.0, 0.05)),
     **MicroOptions.named(keys=(3, 6), key_life=(5, 1000, 1000), read_share=(0.3, 0.5)),
-    # With so many timeouts, a healthy cluster may take long to serve every client.
-    **RunOptions.named(burst_size=(1, 5), recovery_seconds=(180,)),
+    **RunOptions.named(burst_size=(1, 5)),
 }
 
 
