@@ -51,6 +51,28 @@ def test_races_keep_to_the_settings_of_the_user():
     assert {(spec.nemesis, len(spec.nodes), spec.rate_hz) for spec in specs} == {((), 2, 7)}
 
 
+STORE_PLUGIN = """
+from tests.workloads.sabotaged_store import Store
+
+class Plain(Store):
+    def __init__(self):
+        super().__init__("strict-serializable")
+
+SYSTEMS = {"plain": Plain}
+"""
+
+
+def test_a_plugin_gets_races_within_its_fault_model(tmp_path):
+    (plugin := tmp_path / "plain.py").write_text(STORE_PLUGIN)
+    catalog = catalogs.load((str(plugin),), CATALOG)
+    target = Target(("append",), {"system": "plain", "load": (str(plugin),)}, catalog)
+    races = [choice for choice in planned(target, 20) if isinstance(choice.goal, Race)]
+    specs = [target.configuration(choice) for choice in races]
+    assert {(spec.concurrency, spec.nemesis) for spec in specs} == {(6, ()), (12, ())}
+    assert not any("sim-client-loss" in spec.options for spec in specs)
+    assert run_in_memory(specs[0], catalog).verdict == "valid"
+
+
 def test_a_hunt_from_outside_uses_nothing_internal():
     target = Target((), {"options": OUTSIDE}, CATALOG)
     assert "timestamps" in target.left_out()["workloads"]["mix"]
