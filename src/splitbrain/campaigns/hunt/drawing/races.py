@@ -37,7 +37,7 @@ _OPTIONS: Final[Mapping[str, Sequence[Scalar]]] = {
 
 
 class RaceFaults(msgspec.Struct, frozen=True):
-    """The faults of a race, with their timing. Those that the system lacks are omitted."""
+    """The faults of a race, with their timing. A run omits those that it cannot inject."""
 
     names: tuple[str, ...] = ()
     has_usual_nodes: bool = False
