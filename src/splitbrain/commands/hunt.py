@@ -159,8 +159,7 @@ def command(
 
     Any setting or option that you specify stays fixed, except that the first run of each workload
     may be shorter than --time-limit. On real nodes, several clusters run at once
-    while the CPUs have room. With --on sim, a Python program runs in the simulator. A simulated hunt
-    of minitikv accepts only --bug, --option and --load.
+    while the CPUs have room. With --on sim, a Python program runs in the simulator.
     """
     from splitbrain.campaigns.drill.matrix import Catalogs
     from splitbrain.campaigns.hunt.execution import run_hunt
