@@ -446,8 +446,9 @@ def _may_inherit_witness_keys(workload: Workload) -> bool:
 _NEWER_SYSTEM_OPTIONS = frozenset(
     {"client-program", "client-operations", "check-client-replies", "allow-side-effects"}
     | {"sql-tables", "sql-key-type", "sql-access", "sql-upsert", "sql-pause-ms"}
+    | {"check-client-seconds", "queue-guarantee", "renew-leases"}
 )
-"""Options of bundled systems that an older subclass in a plugin may define for itself."""
+"""Options of bundled systems and workloads that an older plugin built on them may define itself."""
 
 
 def make_system(spec: TestSpec, catalog: Catalog) -> SystemUnderTest:

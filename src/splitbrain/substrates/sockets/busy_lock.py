@@ -8,7 +8,6 @@ Keepers import this file as a top-level module, so it uses only the standard lib
 
 from __future__ import annotations
 
-import fcntl
 import math
 import os
 import struct
@@ -64,6 +63,8 @@ class BusyLock:
         most_s: float,
         on_end: Callable[[bool], None],
     ) -> None:
+        import fcntl  # this module is also imported on systems without it
+
         self._file = os.open(path, os.O_RDWR)
         try:
             # Unlike a classic lock, this one survives when the tracer closes another descriptor.
