@@ -52,19 +52,24 @@ def test_a_node_that_stays_behind_is_named(run, nodes):
     assert run("none", nodes).valid
     result = run("laggard", nodes)
     assert result.reason == "lost-redundancy"
-    assert "because n3 stays behind" in result.sentence
+    assert "check whether n3 stays behind" in "\n".join(result.details)
 
 
 @pytest.mark.deep
 def test_no_node_is_blamed_if_none_can_be_spared(run):
     result = run("ghost-voter")
     assert result.reason == "lost-redundancy"
-    assert "stays behind" not in result.sentence
+    assert "check whether another node stays behind" in "\n".join(result.details)
+
+
+@pytest.mark.deep
+def test_every_follower_is_needed_although_one_is_essential(run):
+    assert run("laggard", 5, **{"essential-nodes": "n5"}).reason == "lost-redundancy"
 
 
 @pytest.mark.deep
 def test_an_essential_node_is_left_alone(run):
-    assert "cannot work without n2" in run("needs-n2", schedule=()).sentence
+    assert run("needs-n2", 5, schedule=()).sentence.endswith("could not work without n2")
     assert run("needs-n2", **{"essential-nodes": "n2"}).valid
 
 
@@ -111,4 +116,5 @@ def test_a_hunt_reports_only_what_a_fresh_cluster_can_do(tmp_path):
     assert [each["id"] for each in output["findings"]] == ["quorum-store-lost-redundancy"], (
         verdict
     )
-    assert "n3 stays behind" in verdict
+    assert "because n3 stays behind" in verdict
+    assert "a fresh cluster accepted writes without n2" in verdict

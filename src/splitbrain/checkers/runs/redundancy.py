@@ -50,22 +50,23 @@ class RedundancyRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
         paused = f"{name_list(self.needed)} {verb} paused"
         return f"no write succeeded for {self.waited_s:g} s while {paused}"
 
-    def statement(self, *, has_faults: bool) -> Statement:
-        """Describe a failure. Several dispensable nodes may include a leader, so none is blamed."""
-        stall = f"{self.stall_text} (last error: {self.error})"
-        if not has_faults:
-            return Statement(
-                headline=f"the cluster cannot work without {name_list(self.needed)}",
-                details=(stall,),
-                advice="if that is by design, pass "
-                f"--option essential-nodes={','.join(self.needed)}",
-            )
-        headline = "the cluster did not regain its redundancy"
-        details = [f"after all faults were healed, {stall}"]
-        if len(self.dispensable) == 1:
-            headline += f", because {self.dispensable[0]} stays behind"
+    @property
+    def evidence(self) -> tuple[str, ...]:
+        lines = [f"{self.stall_text} (last error: {self.error})"]
         if self.dispensable:
-            details.append(
+            lines.append(
                 f"writes succeeded while {' or '.join(self.dispensable)} was paused instead"
             )
-        return Statement(headline=headline, details=tuple(details))
+        return tuple(lines)
+
+    def statement(self, *, has_faults: bool) -> Statement:
+        """Describe a failure. Only a fresh cluster could show whether it is by design."""
+        nodes = name_list(self.needed)
+        suspects = " or ".join(self.dispensable) or "another node"
+        period = " after its faults were healed" if has_faults else ""
+        return Statement(
+            headline=f"the cluster could not work without {nodes}{period}",
+            details=self.evidence,
+            advice=f"check whether {suspects} stays behind; if the system needs {nodes} by "
+            "design, add that to --option essential-nodes",
+        )

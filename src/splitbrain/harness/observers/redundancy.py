@@ -1,7 +1,7 @@
 """Tests whether a cluster can spare a minority. ``checkers.runs.redundancy`` has the verdict.
 
 After everything else, a minority of the followers is paused, and the clients of the other nodes
-repeat one of their writes. A second minority follows, so that every node has been needed for a quorum.
+repeat one of their writes. Further minorities follow, until every node has been needed for a quorum.
 None of this is in the history. The nodes are paused because a restart could repair them.
 """
 
@@ -38,7 +38,7 @@ _BRIEF_RANGE_S: Final = 3.0, 10.0
 _RETRY_S: Final = 0.1
 
 
-def tests_redundancy(test: Test) -> bool:
+def has_redundancy_check(test: Test) -> bool:
     is_required = RunOptions.of(test.spec).require_redundancy
     if is_required is not None:
         return is_required
@@ -47,13 +47,16 @@ def tests_redundancy(test: Test) -> bool:
 
 
 def minorities(candidates: Sequence[str], node_count: int) -> list[tuple[str, ...]]:
-    """Return the first and the last of the largest minorities.
+    """Return largest minorities, so that each candidate is outside one of them if that is possible.
 
-    >>> minorities(["n1", "n2", "n4", "n5"], 5), minorities(["n2"], 5)
-    ([('n1', 'n2'), ('n4', 'n5')], [('n2',)])
+    >>> minorities("abcd", 5), minorities("abc", 5), minorities("a", 5)
+    ([('a', 'b'), ('c', 'd')], [('a', 'b'), ('a', 'c'), ('b', 'c')], [('a',)])
     """
-    size = (node_count - 1) // 2
-    return list(dict.fromkeys((tuple(candidates[:size]), tuple(candidates[-size:]))))
+    running = len(candidates) - (node_count - 1) // 2
+    if running <= 0:
+        return [tuple(candidates)]
+    starts = (max(0, end - running) for end in range(len(candidates), 0, -running))
+    return [(*candidates[:start], *candidates[start + running :]) for start in starts]
 
 
 class Redundancy(RunObserver):
@@ -106,10 +109,10 @@ class Redundancy(RunObserver):
                 continue
             if await self._error_without((), self._brief_s):
                 return RedundancyRecord(why_not="writes also failed with all nodes running")
-            dispensable = await self._dispensable(minority, candidates)
-            return RedundancyRecord(
-                needed=minority, waited_s=limit_s, error=error, dispensable=dispensable
-            )
+            record = RedundancyRecord(needed=minority, waited_s=limit_s, error=error)
+            if not self._has_faults:
+                return replace(record, needed=await self._fewest_needed(minority))
+            return replace(record, dispensable=await self._dispensable(minority, candidates))
         return RedundancyRecord()
 
     async def _candidates(self, members: Sequence[str]) -> list[str]:
@@ -141,6 +144,15 @@ class Redundancy(RunObserver):
         if Fault.PAUSE not in test.system.faults(spec).kinds:
             return "pauses are outside the system's fault model"
         return "the faults are outside the system's fault model" if test.outside else ""
+
+    async def _fewest_needed(self, minority: tuple[str, ...]) -> tuple[str, ...]:
+        """Leave out the nodes that were only paused together with an essential one."""
+        needed = minority
+        for name in minority:
+            others = tuple(each for each in needed if each != name)
+            if others and await self._error_without(others, self._brief_s):
+                needed = others
+        return needed
 
     async def _dispensable(
         self, needed: Sequence[str], candidates: Sequence[str]

@@ -17,7 +17,7 @@ from splitbrain.harness.observers.invariants import Invariants
 from splitbrain.harness.observers.marks import Marks
 from splitbrain.harness.observers.panics import Panics
 from splitbrain.harness.observers.pausing import strikes_nodes
-from splitbrain.harness.observers.redundancy import Redundancy, tests_redundancy
+from splitbrain.harness.observers.redundancy import Redundancy, has_redundancy_check
 from splitbrain.harness.observers.replicas import ReplicaComparison
 from splitbrain.harness.observers.stuck_nodes import StuckNodes
 from splitbrain.harness.observers.testbeds import NodeEvents, Readiness
@@ -43,6 +43,6 @@ def observers_of(run: ObservedRun, crashes: Crashes, marks: Marks) -> list[RunOb
         observers.append(ReplicaComparison(run, comparison))
     if strikes_nodes(spec):
         observers.append(ClientCheck(run))
-    if tests_redundancy(run.setup.test):
+    if has_redundancy_check(run.setup.test):
         observers.append(Redundancy(run))
     return observers

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from typing import Literal
 
 from splitbrain.nemesis.sequences.definition import PlayAbandoned, by_name, sequence
 from splitbrain.nemesis.sequences.faults import Started
@@ -176,15 +177,17 @@ async def rewound_leader(play: Play) -> None:
             await _wake_after_failover(play, old, role, pause)
         else:
             await play.isolate(old)
-            if not is_early:
-                await _jump(play, old, -back_ms)
+            if not is_early:  # writes would keep the leader's clients waiting
+                await _jump(play, old, -back_ms, of="reads")
             await _use_both_leaders(play, old, role)
         await _jump(play, old, back_ms)
 
 
-async def _jump(play: Play, node: str, delta_ms: float) -> None:
-    """Move a node's clock. Clients read meanwhile, because an idle program may never check it."""
-    with contextlib.nullcontext() if play.is_simulated else play.load(of="reads"):
+async def _jump(
+    play: Play, node: str, delta_ms: float, *, of: Literal["", "reads"] = ""
+) -> None:
+    """Move a node's clock. Clients work meanwhile, because an idle program may never check it."""
+    with contextlib.nullcontext() if play.is_simulated else play.load(of=of):
         await play.inject("clock-jump", node, delta_ms=delta_ms)
 
 

@@ -6,7 +6,6 @@ import asyncio
 import gc
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from itertools import pairwise
 from typing import Final
 
 from splitbrain.nemesis.sequences.definition import by_name, sequence
@@ -14,6 +13,8 @@ from splitbrain.nemesis.sequences.play import Play
 
 _REPETITIONS: Final = 8
 _CALM_REPETITIONS: Final = 3
+_SPAN: Final = 2
+"""A count must grow across this many repetitions, because one may hide a leak of one socket."""
 _OUTAGE_T: Final = 2.5
 _SAMPLES: Final = 3
 _SAMPLE_T: Final = 0.25
@@ -41,7 +42,7 @@ async def repeated_outage(play: Play) -> None:
         return await _counts_after(play, fault, target)
 
     # The first outage fills pools and caches.
-    series = [await repeat(fault), await repeat(fault)]
+    series = [await repeat(fault) for _ in range(1 + _SPAN)]
     while growing(series) and len(series) <= _REPETITIONS:
         series.append(await repeat(fault))
     leaks = growing(series)
@@ -63,15 +64,16 @@ async def repeated_outage(play: Play) -> None:
 
 
 def growing(series: Sequence[_Counts]) -> list[_Resource]:
-    """Return the resources that grew in every step.
+    """Return the resources that kept growing.
 
-    >>> growing([{"a": 1, "b": 1}, {"a": 2, "b": 9}, {"a": 3, "b": 9}])
+    >>> growing([{"a": 1, "b": 1}, {"a": 2, "b": 9}, {"a": 2, "b": 9}, {"a": 4, "b": 9}])
     ['a']
     """
+    spans = list(zip(series, series[_SPAN:], strict=False))
     return [
         resource
         for resource in series[0]
-        if all(after[resource] > before[resource] for before, after in pairwise(series))
+        if all(after[resource] > before[resource] for before, after in spans)
     ]
 
 
@@ -88,6 +90,8 @@ async def _counts_after(play: Play, fault: str, target: str) -> _Counts:
     await play.heal()
     await play.reads(count=2)
     await play.writes(2)
+    with play.load():  # so that each client has opened its connections again
+        await play.sleep(0.5)
     gc.collect()  # gRPC keeps the connection of a failed call open until then, even after close()
     return await _quiet_counts(play)
 

@@ -19,10 +19,12 @@ from splitbrain.campaigns.hunt.workers.tasks import Reply, Task
 from splitbrain.campaigns.shrink.candidates import without_faults
 from splitbrain.checkers.result_text import name_list
 from splitbrain.checkers.runs.redundancy import LOST_REDUNDANCY, RedundancyRecord
+from splitbrain.checkers.verdict import UNKNOWN
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.harness.observers.pausing import strikes_nodes
 from splitbrain.results.hunts import Finding
+from splitbrain.results.text import with_verdict
 from splitbrain.results.verdict_layout import Entry, Form, Label, lay_out
 from splitbrain.runner.result import RunResult
 
@@ -126,7 +128,7 @@ class RedundancyControls:
         record = _record_of(reply)
         has_passed = record is not None and not (record.needed or record.why_not)
         if has_passed and stall.failures:
-            confirmed = [_with_control(each, stall.record.needed) for each in stall.failures]
+            confirmed = [_with_control(each, stall.record) for each in stall.failures]
             return stall.task, stall.reply, confirmed
         if record is not None and record.needed:
             self._essential.update(record.needed)
@@ -155,12 +157,23 @@ class RedundancyControls:
             yield Entry(Label.UNCHECKED, f"{_SUBJECT}, because {self._why_not}")
 
 
-def _with_control(failure: Failure, paused: Sequence[str]) -> Failure:
-    """Add the result of the control run below the first line of the evidence."""
-    text = f"a fresh cluster accepted writes without {name_list(paused)}"
-    lines = failure.finding.details
-    details = (*lines[:1], *lay_out([Entry("", text)], Form.FULL), *lines[1:])
-    return replace(failure, finding=replace(failure.finding, details=details))
+def _with_control(failure: Failure, record: RedundancyRecord) -> Failure:
+    """State what the control run has established. One of several dispensable nodes may be a leader."""
+    headline = "the cluster did not regain its redundancy"
+    if len(record.dispensable) == 1:
+        headline += f", because {record.dispensable[0]} stays behind"
+    stall, *others = record.evidence
+    entries = [
+        Entry(Label.DETAIL, f"after all faults were healed, {stall}"),
+        Entry("", f"a fresh cluster accepted writes without {name_list(record.needed)}"),
+        *(Entry("", text) for text in others),
+    ]
+    finding = replace(
+        failure.finding,
+        sentence=with_verdict(headline, UNKNOWN),
+        details=tuple(lay_out(entries, Form.FULL)),
+    )
+    return replace(failure, finding=finding)
 
 
 def _record_of(reply: Reply) -> RedundancyRecord | None:
