@@ -116,6 +116,8 @@ SERVED_ELSEWHERE: Final = "served_elsewhere"
 UNVERIFIED_CLIENTS: Final = "unverified_clients"
 """The key, in the statistics, of the assumption that they did."""
 
+_NAMED_WORKERS_MAX: Final = 6
+
 _NO_UNIX_LINKS: Final = "no Unix socket bypassed a partition (this kernel has no unix_diag)"
 
 _ESTIMATED: Final = "the share of operations that got a response was estimated from a sample"
@@ -697,6 +699,8 @@ def _never_served_problem(unserved: Unserved) -> Problem | None:
 
 
 def _workers_text(workers: Collection[int]) -> str:
+    if len(workers) > _NAMED_WORKERS_MAX:
+        return f"{len(workers)} workers"
     return f"{'workers' if len(workers) > 1 else 'worker'} {', '.join(map(str, workers))}"
 
 

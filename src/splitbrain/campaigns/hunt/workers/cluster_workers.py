@@ -268,7 +268,7 @@ class ClusterWorkers:
         limit_s = RunOptions.of(job.task.spec).recovery_seconds
         self._complain(
             f"a cluster may be stuck: it has not recovered after {waited_s:.0f} s without "
-            f"faults{_symptom_of(job)}. The limit is {limit_s:g} s. See {_name_of(job)}"
+            f"faults{_symptom_of(job)}. It gets at most {limit_s:g} s. See {_name_of(job)}"
         )
 
     def _supervise(self, job: _Job) -> list[Reply]:
