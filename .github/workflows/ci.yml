@@ -62,6 +62,9 @@ jobs:
           micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
           init-shell: none
 
+      - name: Install Rust
+        run: rustup toolchain install 1.100 --profile minimal
+
       - name: Prepare the kernel
         run: |
           # Ubuntu forbids the user namespaces in which ordinary users inject network faults.
@@ -83,4 +86,5 @@ jobs:
             --volume /var/lib/docker \
             --volume "$GITHUB_WORKSPACE:/checkout:ro" \
             --volume "$RUNNER_TEMP/bin/micromamba:/usr/local/bin/micromamba:ro" \
+            --volume "$(rustc +1.100 --print sysroot):/opt/rust:ro" \
             python:3.13-bookworm /checkout/.github/in-container ${SHARD:+nightly "$SHARD"}

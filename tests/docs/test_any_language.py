@@ -59,7 +59,7 @@ def fixed_example(tmp_path, monkeypatch):
 def test_both_clients_follow_the_protocol(client):
     if client.startswith("rust"):
         if not shutil.which("cargo"):
-            pytest.skip("cargo is not installed: apt install cargo-web")
+            pytest.skip("cargo is not installed: install Rust 1.100 with rustup")
         subprocess.run(["cargo", "build", "--target-dir=target"], cwd="rust-client", check=True)
     result = sb.run(
         "register", load="splitbrain.toml", client_program=client, nodes=3, nemesis="lost-reply",

@@ -1,8 +1,8 @@
 //! A splitbrain client program. It reads one request per line, calls the server, and prints the reply.
 
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use std::error::Error;
-use std::io::{stdin, Read, Write};
+use std::io::{Read, Write, stdin};
 use std::net::TcpStream;
 
 const NO_EFFECT: u8 = 11;
