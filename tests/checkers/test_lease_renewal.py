@@ -60,6 +60,20 @@ def test_a_lease_may_expire_once_a_renewal_is_late():
     assert sum(any(op.type == "fail" for op in each) for each in histories) > 10
 
 
+def test_a_late_renewal_is_a_limit_of_the_verdict():
+    def limits(*times_s):
+        events = []
+        for time_s in times_s:
+            call = {"process": 0, "key": 0, "time_ns": round(time_s * 1e9)}
+            call |= {"f": "renew-short"} if events else {"f": "grant-short", "value": TERM_S}
+            events += [call | {"type": "invoke"}, call | {"type": "ok"}]
+        history = History([Op(index=i, **event) for i, event in enumerate(events)])
+        result = LeasedKeysChecker().check(history, {}, Budget())
+        return {each.subject for each in result.observations}
+
+    assert limits(0, 1, 4) - limits(0, 1, 2.5, 4) == {"timely renewals"}
+
+
 def test_an_early_expiry_is_found_exactly_if_the_history_shows_it():
     found = 0
     for seed in range(200):

@@ -35,6 +35,9 @@ def unreached_write_notes(history: History, bands: Sequence[Band]) -> tuple[Note
     parameters = [band.stop_value.get("parameters") or {} for band in bands]
     lists = [each[STRUCK_WRITES] for each in parameters if STRUCK_WRITES in each]
     struck = {index for indexes in lists for index in indexes}
+    if struck and any(op.f == "acquire" and op.index in struck for op in history):
+        text = "whether an interrupted acquire took effect, if the client reported it as failed"
+        return (Note(label="skipped", lines=(text,), verdicts=(VALID,)),)
     if not lists or (struck and _may_have_taken_effect(history, struck)):
         return ()
     text = "no client fault reached a write"

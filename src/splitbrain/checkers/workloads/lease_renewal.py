@@ -36,14 +36,9 @@ def early_expiry(calls: Sequence[Call]) -> Anomaly | None:
     gone = min(rejected, key=DEADLINE, default=None)
     if gone is None:
         return None
-    latest, term_ns = grant, seconds * 1e9
-    for call in succeeded:
-        expiry_ns = latest.invoke.time_ns + term_ns
-        if gone.last.time_ns < expiry_ns:
-            break
-        if call.last.time_ns < expiry_ns and BEGIN(call) > BEGIN(latest):
-            latest = call
-    if gone.last.time_ns >= latest.invoke.time_ns + term_ns:
+    earlier = [call for call in succeeded if call.deadline < gone.deadline]
+    latest = _last_timely(grant, earlier)
+    if gone.last.time_ns >= latest.invoke.time_ns + seconds * 1e9:
         return None
     steps = [process_step(grant.last, f"granted the lease for at least {seconds:g} s")]
     if latest is not grant:
@@ -61,3 +56,22 @@ def early_expiry(calls: Sequence[Call]) -> Anomaly | None:
         noun="lease",
         culprit=gone.last.index,
     )
+
+
+def has_lapsed(calls: Sequence[Call], end_ns: int) -> bool:
+    """Whether a lease was renewed for a while, but not in time until ``end_ns``."""
+    succeeded = sorted((call for call in calls if call.last.type == "ok"), key=DEADLINE)
+    grant = next((call for call in succeeded if call.invoke.f == "grant-short"), None)
+    if grant is None or len(calls) == 1:
+        return False
+    expiry_ns: float = _last_timely(grant, succeeded).invoke.time_ns + grant.invoke.value * 1e9
+    return expiry_ns < end_ns
+
+
+def _last_timely(grant: Call, succeeded: Sequence[Call]) -> Call:
+    latest = grant
+    for call in succeeded:
+        expiry_ns = latest.invoke.time_ns + grant.invoke.value * 1e9
+        if call.last.time_ns < expiry_ns and BEGIN(call) > BEGIN(latest):
+            latest = call
+    return latest

@@ -43,6 +43,7 @@ from splitbrain.checkers.workloads.lease_renewal import (
     NO_RENEWAL,
     TIMED_FUNCTIONS,
     early_expiry,
+    has_lapsed,
 )
 from splitbrain.errors import BadOperation
 from splitbrain.history.history import History
@@ -67,6 +68,13 @@ _NO_RENEWALS: Final = Observation(
     problem="no lease was renewed, because the client has no method renew_lease",
     reason=None,
 )
+_LATE_RENEWAL: Final = Observation(
+    subject="timely renewals",
+    expected=1,
+    observed=0,
+    problem="a fault or a pause of the clients delayed a renewal, so that lease was allowed to expire",
+    reason=None,
+)
 
 
 def found_no_lease(op: Op) -> bool:
@@ -79,21 +87,25 @@ class LeasedKeysChecker:
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         leases: dict[Any, list[Call]] = {}
-        reads, cannot_renew = 0, False
+        reads, cannot_renew, last_timed_ns = 0, False, 0
         for invoke, end in history.invocations():
             if invoke.f not in (*FUNCTIONS, *TIMED_FUNCTIONS):
                 raise unknown_function(invoke, "a lease", (*FUNCTIONS, *TIMED_FUNCTIONS))
             cannot_renew |= end is not None and (end.error or "").startswith(NO_RENEWAL)
+            if invoke.f in TIMED_FUNCTIONS:
+                last_timed_ns = invoke.time_ns
             calls = leases.setdefault(invoke.key, [])
             if end is None or end.type == "info":
                 calls.append(Call(invoke, end or invoke))
             elif end.type == "ok" or found_no_lease(end):
                 calls.append(Call(invoke, end, end.index))
                 reads += invoke.f == "read" and end.type == "ok"
-        first_anomalies = map(_first_anomaly, leases.values())
+        first_anomalies = list(map(_first_anomaly, leases.values()))
         observations = [successful_reads(reads)]
         if cannot_renew:
             observations.append(_NO_RENEWALS)
+        if any(has_lapsed(calls, last_timed_ns) for calls in leases.values()):
+            observations.append(_LATE_RENEWAL)
         return result(
             "leased-keys",
             [anomaly for anomaly in first_anomalies if anomaly is not None],

@@ -55,7 +55,9 @@ async def why_unserved(open_session: Open, node: str, vocabulary: str, prefix: s
             return ""
         rule = f"reply with {expected}, and follow any redirect to the leader"
         if error.code == "timeout":
-            rule = "flush its output after each reply"
+            rule = (
+                "flush its output after each reply, and start in time (--option op-timeout=N)"
+            )
         return (
             f"{description} through {node} failed with '{error}'. If the server works, note that "
             f"the client program must {rule}"
