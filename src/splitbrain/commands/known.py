@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -10,6 +11,9 @@ from splitbrain.commands.flags import STORE
 from splitbrain.commands.help import Command
 from splitbrain.env.platforms import LINUX_AND_MACOS
 from splitbrain.errors import RequestError
+
+if TYPE_CHECKING:
+    from splitbrain.results.findings.known import KnownFinding
 
 
 @click.command(
@@ -35,47 +39,51 @@ from splitbrain.errors import RequestError
 )
 @STORE
 def command(finding: str, reason: str, file: Path | None, store: Path) -> None:
-    """Add a hunt's FINDING to the file of known findings, which you can commit.
+    """Add a FINDING to the file of known findings, which you can commit.
 
-    FINDING is the ID that the hunt printed. Later hunts still list it, but exit with 0 unless they
-    also have a new finding. To stop accepting a finding, delete its entry from the file.
+    FINDING is the ID that a hunt or pytest --splitbrain-sweep printed. Later ones still list it, but
+    exit with 0 unless they also have a new finding. To stop accepting a finding, delete its entry
+    from the file.
     """
-    from splitbrain.results.findings.known import (
-        DEFAULT_FILE,
-        KnownFinding,
-        append_known,
-        covers,
-        read_known,
-    )
-    from splitbrain.results.findings.lookup import hunt_finding, with_record
+    from splitbrain.results.findings.known import DEFAULT_FILE, append_known, read_known
 
+    entry = _entry_for(finding, store, reason)
+    path = file or DEFAULT_FILE
+    entries = read_known(path) if path.exists() else ()
+    listed = {
+        symptom
+        for each in entries
+        if (each.id, each.system) == (entry.id, entry.system)
+        and each.needs in ((), entry.needs)
+        for symptom in each.symptoms
+    }
+    if listed.issuperset(entry.symptoms):
+        click.echo(f"{entry.id} is already in {path}")
+        return
+    append_known(path, entry)
+    click.echo(f"added {entry.id} to {path}")
+    symptoms = ", ".join(entry.symptoms)
+    click.echo(f"note    this also hides any new bug whose only symptoms are {symptoms}")
+
+
+def _entry_for(finding: str, store: Path, reason: str) -> KnownFinding:
+    from splitbrain.results.findings.known import KnownFinding
+    from splitbrain.results.findings.lookup import hunt_finding, with_record
+    from splitbrain.results.suite_sweeps import suite_finding
+
+    if at_call_site := suite_finding(finding, store):
+        return at_call_site.as_known(reason)
     located = hunt_finding(finding, store)
     if located is None:
         raise RequestError(
-            f"{finding!r} is not a finding of a hunt in {store}. Pass the ID that a hunt "
+            f"{finding!r} is not a finding of a hunt or a sweep in {store}. Pass the ID that it "
             "printed, or HUNT_DIRECTORY/ID"
         )
     found = with_record(located[1], located[0])
-    path = file or DEFAULT_FILE
-    entries = read_known(path) if path.exists() else ()
-    needs = found.diagnosis.needs if found.diagnosis else ()
-    same = [
-        each
-        for each in entries
-        if (each.id, each.system) == (found.key, found.spec.system)
-        and each.needs in ((), needs)
-    ]
-    if covers(same, found.pattern):
-        click.echo(f"{found.key} is already in {path}")
-        return
-    entry = KnownFinding(
+    return KnownFinding(
         id=found.key,
         system=found.spec.system,
         symptoms=(*found.pattern.symptoms, *found.pattern.effects),
-        needs=needs,
+        needs=found.diagnosis.needs if found.diagnosis else (),
         reason=reason,
     )
-    append_known(path, entry)
-    click.echo(f"added {found.key} to {path}")
-    symptoms = ", ".join(entry.symptoms)
-    click.echo(f"note    this also hides any new bug whose only symptoms are {symptoms}")

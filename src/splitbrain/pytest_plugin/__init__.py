@@ -36,6 +36,8 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import pytest
 
+from splitbrain.campaigns.sweep.suite.messages import CONNECTION
+
 if TYPE_CHECKING:
     from splitbrain.campaigns.sweep.attempts.handle import Sweep
     from splitbrain.pytest_plugin.items import ItemAttempts
@@ -106,6 +108,20 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="whether a test fails or is skipped if this machine cannot run it (default: skip)",
     )
     group.addoption(
+        "--splitbrain-sweep",
+        metavar="SERVERS",
+        nargs="?",
+        const="",
+        help="start these servers, such as redis,postgres, and repeat the existing tests with a "
+        "fault at each line that calls one",
+    )
+    group.addoption(
+        "--splitbrain-minutes",
+        metavar="N",
+        type=float,
+        help="the time limit of --splitbrain-sweep (default: 10), or of each sweep with a marker",
+    )
+    group.addoption(
         "--splitbrain-attempt",
         metavar="STEP",
         action="append",
@@ -130,13 +146,26 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addini(
         "splitbrain_results_dir", "directory in which runs are stored (default: store)"
     )
+    parser.addini("splitbrain_sweep", "the default SERVERS of --splitbrain-sweep")
     parser.addini("splitbrain_store", "older name of splitbrain_results_dir", default="store")
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
-    """Keep the original variables for the parallel copies of sweeps."""
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None]:
+    """Sweep a suite before any of its code is loaded. Keep the variables for parallel copies."""
+    options = early_config.known_args_namespace
+    if connection := os.environ.pop(CONNECTION, ""):
+        from splitbrain.pytest_plugin.suite_session import SuiteSession
+
+        early_config.pluginmanager.register(SuiteSession(connection))
+    elif options.splitbrain_sweep is not None and not options.help:
+        from splitbrain.pytest_plugin.suite import run_suite_sweep
+
+        raise SystemExit(run_suite_sweep(early_config, _results_dir(early_config)))
+    elif any(re.search(r" at \S+\.py:\d+$", step) for step in options.splitbrain_attempt or ()):
+        raise pytest.UsageError("this --splitbrain-attempt requires --splitbrain-sweep")
     early_config.stash[_ENVIRONMENT_KEY] = dict(os.environ)
+    return (yield)
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -325,7 +354,10 @@ class Runner:
 
 
 def _results_dir(config: pytest.Config) -> Path:
-    directory = config.getoption("--splitbrain-results-dir")
+    directory = config.getoption("--splitbrain-results-dir", None)
+    directory = directory or getattr(
+        config.known_args_namespace, "splitbrain_results_dir", None
+    )
     if directory is not None:
         return Path(config.invocation_params.dir, directory)
     directory = config.getini("splitbrain_results_dir") or config.getini("splitbrain_store")

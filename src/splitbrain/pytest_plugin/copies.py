@@ -23,38 +23,16 @@ import pytest
 from splitbrain.campaigns.sweep.parallel.copies import CopyCommand, CopySweeper, take_connection
 from splitbrain.env.removal import temporary_directory
 from splitbrain.pytest_plugin.items import EndedByPytest, ItemAttempts, marker_arguments
+from splitbrain.pytest_plugin.second_session import override_options, session_argv
 
 PLUGIN: Final = "splitbrain-copy"
 _TEST: Final = "SPLITBRAIN_COPY_TEST"
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-f]+")
-_BOOTSTRAP: Final = (
-    "import json, sys; sys.path[:] = json.loads(sys.argv.pop(1)); import pytest; pytest.main()"
-)
-"""It must not import splitbrain, because pytest would warn that it cannot rewrite its assertions."""
-_OVERRIDES: Final[Mapping[str, object]] = {
-    "numprocesses": 0,
-    "dist": "no",
-    "distload": False,
-    "tx": [],
-    "looponfail": False,
-    "usepdb": False,
-    "trace": False,
-    "lf": False,
-    "stepwise": False,
-    "cacheclear": False,
-    **dict.fromkeys(("debug", "xmlpath", "htmlpath", "report_log", "pastebin"), None),
-    "json_report": False,
-    "allure_report_dir": None,
-}
-"""The options of pytest and of common plugins that would start workers, prompt, or write reports."""
 
 
 def copy_command(item: pytest.Item, environment: Mapping[str, str]) -> CopyCommand:
     config = item.config
-    arguments = ["-p", __name__, *map(str, config.invocation_params.args)]
-    if config.getoption("cov_source", None):
-        arguments.insert(0, "--no-cov")
-    argv = [sys.executable, "-c", _BOOTSTRAP, json.dumps([*map(str, sys.path)]), *arguments]
+    argv = session_argv(config, "-p", __name__)
     test = json.dumps(
         {"file": str(item.path), "identity": _identity_of(item), "name": item.name}
     )
@@ -117,8 +95,8 @@ class CopyPlugin:
 
     @pytest.hookimpl(wrapper=True, tryfirst=True)
     def pytest_cmdline_main(self, config: pytest.Config) -> Generator[None, Any, Any]:
+        override_options(config)
         options = vars(config.option)
-        options |= {name: value for name, value in _OVERRIDES.items() if name in options}
         config.args = [self._test["file"]]
         with temporary_directory() as scratch:
             options |= {"basetemp": f"{scratch}/pytest", "log_file": f"{scratch}/pytest.log"}

@@ -207,7 +207,7 @@ class SweptTest:
         item = self._item
         application, settings = marker_arguments(item)
         SweepSettings.of(settings)  # an option must not hide an error in the marker
-        for name in ("depth", "jobs"):
+        for name in ("depth", "jobs", "minutes"):
             value = item.config.getoption(f"--splitbrain-{name}")
             if value is not None:
                 settings[name] = value

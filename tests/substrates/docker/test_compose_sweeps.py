@@ -202,7 +202,8 @@ def test_a_graceful_stop_uses_the_keys_of_the_service(tool, keys, exit_code, evi
 
 def objects(tool):
     """Return the Docker objects of the sweeps in a test's results directory."""
-    prefixes = tuple(f"splitbrain-sweep-{it.name}-" for it in tool.store.glob("sweep/*"))
+    sweeps = (*tool.store.glob("sweep/*"), *tool.store.glob("suite/*"))
+    prefixes = tuple(f"splitbrain-sweep-{it.name}-" for it in sweeps)
     api, filters = tool.client.api, {"label": RUN}
     found = (
         *api.containers(all=True, filters=filters),
@@ -234,6 +235,24 @@ def test_a_server_is_restarted_by_default_only_if_it_keeps_its_data(shop, append
     )
     assert result.returncode == 0, result
     assert re.search(expected, result.stdout, re.DOTALL), result.stdout
+    assert objects(shop) == []
+
+
+@pytest.mark.deep
+def test_existing_tests_use_the_servers_of_a_compose_file(shop):
+    shutil.copytree(MAILER.with_name("suites"), shop.directory, dirs_exist_ok=True)
+    queue = {"build": "redis", "command": "redis-server --protected-mode no"}
+    (shop.directory / "override.yaml").write_text(json.dumps({"services": {"queue": queue}}))
+    selection = ["jobs_tests.py", "-k", "push", "--splitbrain-sweep=compose.yaml,override.yaml"]
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", *selection],
+        cwd=shop.directory,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 1, done
+    assert "jobs-push" in done.stdout
     assert objects(shop) == []
 
 

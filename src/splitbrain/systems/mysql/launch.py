@@ -128,7 +128,7 @@ def command(
     user = (
         "FLUSH PRIVILEGES;\n"
         f"CREATE USER {USER}@'%' IDENTIFIED BY PASSWORD '*{password_hash.upper()}';\n"
-        f"GRANT ALL ON *.* TO {USER}@'%';"
+        f"GRANT ALL ON *.* TO {USER}@'%' WITH GRANT OPTION;"
     )
     serve = ("sh", "-c", _SERVE, "mariadb", user, first, _LOG_SIZE, *settings)
     prepare = ("sh", "-c", _PREPARE, "mariadb", first, *serve)

@@ -137,6 +137,10 @@ class RabbitMQDeployment(Deployment, SavedStates):
         session = await self._log_in(self.spec.nodes[0])
         return await self._saved.save(session.version if session else ())
 
+    async def add_login(self, user: str, password: str, vhost: str) -> None:
+        require_own_single_server(self.spec)
+        await self._saved.add_login(user, password, vhost)
+
     @cached_property
     def _saved(self) -> SavedBroker:
         node = self.testbed.node(self.spec.nodes[0])

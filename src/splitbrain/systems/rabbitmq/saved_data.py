@@ -49,6 +49,16 @@ class SavedBroker:
         await self._run("save", path)
         return partial(self._run, "restore", path)
 
+    async def add_login(self, user: str, password: str, vhost: str) -> None:
+        """Create a user that may do everything in a virtual host. Later states include both."""
+        user, password, vhost = (_binary(text) for text in (user, password, vhost))
+        await self._evaluate(
+            f'rabbit_vhost:add({vhost}, <<"splitbrain">>), '
+            f'ok = rabbit_auth_backend_internal:add_user({user}, {password}, <<"splitbrain">>), '
+            f"ok = rabbit_auth_backend_internal:set_permissions({user}, {vhost}, "
+            '<<".*">>, <<".*">>, <<".*">>, <<"splitbrain">>), "ok".'
+        )
+
     async def _compile(self) -> None:
         source = files(__package__).joinpath(f"{_MODULE}.erl").read_bytes()
         await self._node.put(f"{self._module}.erl", source)
@@ -84,5 +94,8 @@ def _string(text: str) -> str:
     >>> _string("/a")
     'unicode:characters_to_list(<<47,97>>, file:native_name_encoding())'
     """
-    numbers = ",".join(map(str, text.encode()))
-    return f"unicode:characters_to_list(<<{numbers}>>, file:native_name_encoding())"
+    return f"unicode:characters_to_list({_binary(text)}, file:native_name_encoding())"
+
+
+def _binary(text: str) -> str:
+    return f"<<{','.join(map(str, text.encode()))}>>"

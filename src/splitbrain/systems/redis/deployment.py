@@ -78,9 +78,17 @@ class RedisDeployment(Deployment):
         raise NotImplementedError
 
     async def _open(self, node: str) -> Connection:
+        from redis.exceptions import AuthenticationError
+
         from splitbrain.systems.redis.connection import connected
 
-        return await connected(self.testbed.client_address(node), password=self.system.password)
+        address, password = self.testbed.client_address(node), self.system.password
+        try:
+            return await connected(address, password=password)
+        except (
+            AuthenticationError
+        ):  # a sweep has removed the password; Redis 5 has no user names
+            return await connected(address, password=password, username="default")
 
     async def _query(self, node: str, *arguments: str) -> Any:
         """Return the reply from a node's server or sentinel, or None if it does not respond."""

@@ -97,7 +97,7 @@ class ActionTraffic:
         failed_rerun: the error of the first one that then failed.
     """
 
-    def __init__(self, application: SweptApplication) -> None:
+    def __init__(self, application: SweptApplication, *, is_command: bool = False) -> None:
         self._application = application
         self._began_ns = time.time_ns()
         self._records: set[SocketRecord] = set()
@@ -111,7 +111,7 @@ class ActionTraffic:
         self._sampler: SocketSampler | None = None
         self._children = _Children(0, frozenset())
         self._libraries: set[str] = set()
-        self._is_command = False
+        self._is_command = is_command
         self._gap = ""
         self._late_call = ""
         self.is_tracing = True

@@ -317,7 +317,7 @@ class ComposeApplication:
 
     async def start(
         self,
-        starter: Starter,
+        starter: Starter | None,
         *,
         may_preload: bool,
         from_snapshot: bool = False,

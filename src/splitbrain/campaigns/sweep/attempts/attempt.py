@@ -30,6 +30,7 @@ from splitbrain.campaigns.sweep.attempts.server_faults import ServerFaults
 from splitbrain.campaigns.sweep.attempts.startup import AttemptStartup
 from splitbrain.campaigns.sweep.calls import (
     CLIENT,
+    FAULT_SIDES,
     FILES,
     NO_FAULTS,
     SERVER_FAULTS,
@@ -60,7 +61,7 @@ from splitbrain.checkers.runs.node_crash import last_relevant_line
 from splitbrain.env.tasks import end_tasks, start_task
 from splitbrain.errors import CannotError
 from splitbrain.history.op import NEMESIS, Op, OpType
-from splitbrain.nemesis.triggers.call_points import CallPoint
+from splitbrain.nemesis.triggers.call_points import BEFORE, CallPoint
 from splitbrain.results.sweeps import Purpose
 from splitbrain.substrates.proxy import CONNECT, HeldCall, LinkState
 
@@ -95,6 +96,9 @@ class NextAttempt(NamedTuple):
         is_traced: if false, the tracers are used only until the last fault at a file has struck.
         uses_ptrace: if false, they use only seccomp, and observe connections but no files.
         commands: examine the final state, for a starter check.
+        choose_fault: gets each request of an action while it is held, until it returns the name of
+            a fault for that call. It takes the place of the schedule's steps.
+        compares: if false, the state is not read.
     """
 
     schedule: AttemptSchedule
@@ -105,6 +109,8 @@ class NextAttempt(NamedTuple):
     is_traced: bool = True
     uses_ptrace: bool = True
     commands: Sequence[Command] = ()
+    choose_fault: Callable[[Observed], str] | None = None
+    compares: bool = True
 
     @property
     def allows_snapshot(self) -> bool:
@@ -260,7 +266,7 @@ class SweepAttempt:
             application,
             self.traffic,
             schedule,
-            is_enabled=is_compared or bool(schedule.control),
+            is_enabled=(is_compared and request.compares) or bool(schedule.control),
         )
         self.processes = itertools.count(1)
         self.actions: list[bool] = []
@@ -278,6 +284,7 @@ class SweepAttempt:
         self._race: Race | None = None
         self._repetition: ActionRepetition | None = None
         self._misplaced: list[FaultStep] = []
+        self._chosen: tuple[Observed, str] | None = None
         self._action_ended_s = 0.0
         self._lost = schedule.control.point if schedule.control else None
         self._first_loss_s = 0.0
@@ -514,12 +521,25 @@ class SweepAttempt:
         if held.state == "held" and not is_held:
             self._was_blocked = True
             points = []
+        if is_held and points and self._request.choose_fault:
+            self._choose_fault(self._request.choose_fault, call, points[0])
         proceed = partial(self._proceed, held, call, points)
         is_ordered = is_held or held.side == "abandoned"
         if self._race is not None and is_ordered and not call.is_observer:
             self._race.hold(held.side, call, proceed)
         else:
             proceed()
+
+    def _choose_fault(
+        self, choose: Callable[[Observed], str], call: Observed, point: CallPoint
+    ) -> None:
+        """Add the step for a chosen call, once that has reached the side of its fault."""
+        if self._chosen is None and point.side == BEFORE and (fault := choose(call)):
+            self._chosen = call, fault
+        if self._chosen is not None:
+            chosen, fault = self._chosen
+            if call is chosen and point.side == FAULT_SIDES[fault]:
+                self.faults.waiting.append(FaultStep(fault, point))
 
     def _proceed(self, held: HeldCall, call: Observed, points: Sequence[CallPoint]) -> None:
         if held.side == "request" and call.actor:
@@ -556,8 +576,9 @@ class SweepAttempt:
 
     def _update_triggers(self, *, may_act: bool) -> None:
         steps = [step for step in self.faults.waiting if not step.point.is_startup]
-        is_racing = self._race is not None
-        self._triggers.update(steps, may_act=may_act, is_racing=is_racing, lost=self._lost)
+        is_choosing = self._request.choose_fault is not None and not self.faults.struck
+        holds_all = self._race is not None or (is_choosing and may_act)
+        self._triggers.update(steps, may_act=may_act, holds_all=holds_all, lost=self._lost)
 
     async def begin_action(self) -> None:
         """The triggers must be in place before any call counts."""

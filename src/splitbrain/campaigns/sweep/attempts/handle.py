@@ -19,6 +19,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, TypeVar
 
+from splitbrain.campaigns.sweep.assertions import assertion_in, is_assertion
 from splitbrain.campaigns.sweep.attempts.attempt import SweepAttempt
 from splitbrain.campaigns.sweep.attempts.loop import BackgroundLoop
 from splitbrain.campaigns.sweep.attempts.quiet import PendingCheck
@@ -68,24 +69,9 @@ Outcomes = Mapping[tuple[int, str], Outcome]
 """By the number of the call of ``act`` or ``race``, and the letter of a racing action."""
 
 
-def is_assertion(error: BaseException) -> bool:
-    """Whether an exception is a failed check, one from ``pytest.fail``, or a group that has one."""
-    return _assertion_in(error) is not None
-
-
-def _assertion_in(error: BaseException) -> BaseException | None:
-    if isinstance(error, BaseExceptionGroup):
-        assertions = (_assertion_in(member) for member in error.exceptions)
-        return next((member for member in assertions if member is not None), None)
-    # The subclasses of Failed, such as that of pytest.xfail, end a test for other reasons.
-    if isinstance(error, AssertionError) or type(error).__name__ == "Failed":
-        return error
-    return None
-
-
 def failure_of(error: BaseException) -> tuple[OpType, str]:
     """Return the type and the text with which the history records an exception of a check."""
-    assertion = _assertion_in(error)
+    assertion = assertion_in(error)
     if assertion is None:
         return "info", _describe(error)
     text = str(assertion).strip()

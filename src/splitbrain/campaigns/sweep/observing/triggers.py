@@ -30,7 +30,7 @@ from splitbrain.substrates.proxy import Action, HeldCall, Trigger
 from splitbrain.substrates.proxy.files import BUSY
 from splitbrain.substrates.proxy.protocols.base import LOST_ACK
 
-_RACE_ID: Final = 0
+_ALL_ID: Final = 0
 _LOSS_ID: Final = -1
 
 
@@ -57,7 +57,7 @@ class Triggers:
         steps: Collection[FaultStep],
         *,
         may_act: bool,
-        is_racing: bool = False,
+        holds_all: bool = False,
         lost: CallPoint | None = None,
     ) -> None:
         """Wait for these steps only. ``may_act`` lets the proxy inject their faults by itself.
@@ -65,12 +65,12 @@ class Triggers:
         All requests with the name of ``lost`` are held.
         """
         triggers = [
-            self._trigger(trigger_id, step, may_act=may_act and not is_racing)
+            self._trigger(trigger_id, step, may_act=may_act and not holds_all)
             for trigger_id, step in self._steps.items()
             if step in steps and not step.is_between_actions
         ]
-        if is_racing:
-            triggers.append(Trigger(id=_RACE_ID, links=frozenset(self._application.links)))
+        if holds_all:
+            triggers.append(Trigger(id=_ALL_ID, links=frozenset(self._application.links)))
         if lost is not None:
             caller, callee, signature = lost.name
             links = frozenset(self.links(caller, callee))

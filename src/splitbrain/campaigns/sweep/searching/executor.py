@@ -64,6 +64,9 @@ class _Current(NamedTuple):
 class Executor:
     """Its methods are called from the test's thread.
 
+    Args:
+        has_confined_actions: whether another process performs them, and can reach only the proxy.
+
     Attributes:
         label: identifies the application's processes to ``splitbrain heal``, after ``open``.
         can_preload: false once a program with preloaded libraries has failed to start.
@@ -77,6 +80,8 @@ class Executor:
         application: SweptApplication,
         settings: SweepSettings,
         only: AttemptSchedule = NO_FAULTS,
+        *,
+        has_confined_actions: bool = False,
     ) -> None:
         faults = [*settings.faults, *(step.fault for step in only.steps)]
         self._disks = ProgramDisks.for_faults(application, faults)
@@ -94,7 +99,7 @@ class Executor:
         self.tracer_problem = ""
         self.can_use_seccomp = True
         self.label = ""
-        self._action_traffic = ActionTraffic(application)
+        self._action_traffic = ActionTraffic(application, is_command=has_confined_actions)
 
     def remarks(self) -> list[Remark]:
         return [*self._application.remarks(), *self._action_traffic.remarks()]

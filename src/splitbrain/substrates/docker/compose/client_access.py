@@ -108,16 +108,24 @@ def before_copy(
 
 
 def confined_to(
-    argv: Sequence[str], hosts: Sequence[str], addresses: Sequence[str], log: str
+    argv: Sequence[str],
+    hosts: Sequence[str],
+    addresses: Sequence[str],
+    log: str,
+    redirections: Mapping[int, str] = {},
 ) -> Sequence[str] | None:
-    """Return a command whose only destinations are these, or None if it cannot be confined."""
+    """Return a command whose only destinations are these, or None if it cannot be confined.
+
+    Args:
+        redirections: the address to which each of these ports of this machine leads instead.
+    """
     if not _can_confine():
         return None
     return _confined(
         argv,
         hosts=hosts,
         proxies=addresses,
-        published=[],
+        published=[("", port, *split_address(each)) for port, each in redirections.items()],
         log=log,
         resolvers=_resolvers(),
         sockets=list(filter(is_socket, addresses)),

@@ -1,0 +1,127 @@
+"""What the sweep and the process of the tests send to each other.
+
+The process first sends a ``Collection``. For each test, the exchange is::
+
+    -> Order       run this test
+    <- BODY        its setup has ended        -> None
+    <- BODY_ENDED  its teardown comes next    -> None
+    <- Ending
+
+``Ending`` comes first if the body is not reached. None in place of an ``Order`` ends the session.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final, Literal, NamedTuple
+
+CONNECTION: Final = "SPLITBRAIN_SUITE_CONNECTION"
+"""The environment variable with the descriptor of this exchange, and the socket for ``callers``."""
+BODY: Final = "body"
+BODY_ENDED: Final = "body ended"
+FAULT: Final = "a fault follows"
+REACTION: Final = "the reaction"
+"""A second connection takes queries. Each is a verb, for its ``Caller``, or one of these two."""
+
+Outcome = Literal["passed", "reported", "failed", "hung", "skipped", "unprepared"]
+"""``reported`` means that a driver's error has reached the test, and ``failed`` any other failure."""
+
+
+class Site(NamedTuple):
+    """A line of code. The path is relative to the project."""
+
+    path: str
+    line: int
+    function: str
+    source: str
+
+    def __str__(self) -> str:
+        return f"{self.path}:{self.line}"
+
+
+def verb_of(request: str) -> str:
+    """Return the first word of a request or of its signature.
+
+    >>> verb_of(" (select 1)")
+    'SELECT'
+    """
+    word = re.search(r"\w+", request)
+    return word[0].upper() if word else ""
+
+
+class Likelihood(NamedTuple):
+    """Orders the threads, tasks and processes that could have sent a request.
+
+    Attributes:
+        has_verb: whether the driver works on a request with the same first word.
+        awaits_delegate: whether it waits for a future, while a bare task or thread has that request.
+        has_moved: whether the stack has changed since the previous request.
+    """
+
+    may_wait: bool
+    has_verb: bool
+    awaits_delegate: bool
+    is_in_driver: bool
+    has_moved: bool
+
+
+class Caller(NamedTuple):
+    """The code that waits for a call.
+
+    Attributes:
+        role: whether the innermost code outside libraries is the project's or a test's, or the
+            project's on behalf of an assertion.
+        route: the other lines of the project in the stack, from the innermost.
+        is_traced: whether an exception at the site would be observed.
+    """
+
+    site: Site
+    role: Literal["project", "test", "assertion"]
+    likelihood: Likelihood
+    route: tuple[Site, ...] = ()
+    is_traced: bool = False
+
+
+class Collection(NamedTuple):
+    """The ID of each test with the argument that selects it, and the files that failed to load."""
+
+    tests: dict[str, str]
+    errors: dict[str, str]
+
+
+class Order(NamedTuple):
+    """An ``is_isolated`` test also gets new fixtures of its class."""
+
+    test: str
+    is_isolated: bool
+
+
+class Reaction(NamedTuple):
+    """What has become of a driver's error since the fault, or else since the body began.
+
+    Attributes:
+        has_left_project: it has reached a library that the test has called, or a function of a test
+            that the project has called, such as a job. Either may lead to a retry.
+        is_logged: it was being handled when a warning or worse was logged.
+    """
+
+    has_reached_project: bool = False
+    has_left_project: bool = False
+    has_reached_test: bool = False
+    is_logged: bool = False
+
+
+class Ending(NamedTuple):
+    """The result of a test's body.
+
+    Attributes:
+        text: one line about the failure, which pytest describes as ``details``.
+        is_clean: whether the teardown has succeeded.
+        has_given_up: whether the code that caught a driver's error has reported it in its own way.
+    """
+
+    outcome: Outcome
+    text: str = ""
+    details: str = ""
+    is_clean: bool = True
+    has_given_up: bool = False

@@ -1,0 +1,295 @@
+"""The order of a suite's recordings and attempts, and the repetitions that confirm a failure.
+
+The tests share their session and their data, which a fault can damage. A failure therefore counts
+only if it alternates with passes without the fault, and the session is replaced if those fail.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections import Counter, deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Final, Literal, NamedTuple
+
+from splitbrain.campaigns.sweep.calls import NO_FAULTS, AttemptSchedule, FaultStep
+from splitbrain.campaigns.sweep.planning.findings import Finished
+from splitbrain.campaigns.sweep.states.leads import AttemptOutcome, Deviation, StateComparison
+from splitbrain.campaigns.sweep.states.variation import Dismissals
+from splitbrain.campaigns.sweep.suite.plan import Job, Reach, SuitePlan
+from splitbrain.campaigns.sweep.suite.runner import SuiteRunner, Trial
+from splitbrain.results.sweeps import AttemptRecord
+
+_FIRST_TURN_S: Final = 20.0
+"""Recordings and faults take turns, so that a long suite has early results. Each turn doubles."""
+_QUICK_S: Final = 0.5
+"""Until all tests are recorded, a slower one gets no faults, because a quicker one may follow."""
+_FIRST_RECORDING_S: Final = 10.0
+"""A slower test is recorded again, after the faults at the writes of all others."""
+_RECORDING_S: Final = 60.0
+_HANG_S: Final = 10.0
+_CONFIRMED_HANG_S: Final = 40.0
+_SLOWDOWN: Final = 3
+_CONFIRMATIONS: Final = 2
+
+JobResult = Literal["passed", "reported", "failed", "unconfirmed", "missed"]
+
+
+class Failure(NamedTuple):
+    """A confirmed failure. With a ``deviation``, the test itself has passed."""
+
+    job: Job
+    reach: Reach
+    trial: Trial
+    deviation: Deviation | None = None
+
+
+@dataclass
+class SuiteResults:
+    """What the sweep has shown so far.
+
+    Attributes:
+        tests: how many are ``swept``, ``callless``, ``skipped`` or ``failing`` without faults.
+        problems: the failing tests, by their error.
+        unread: the parts of the data that were not compared.
+    """
+
+    tests: Counter[str] = field(default_factory=Counter)
+    problems: dict[str, list[str]] = field(default_factory=dict)
+    jobs: dict[Job, JobResult] = field(default_factory=dict)
+    failures: list[Failure] = field(default_factory=list)
+    unread: set[str] = field(default_factory=set)
+
+
+class SuiteSearch:
+    """Its methods raise the runner's OutOfTime.
+
+    Args:
+        is_chosen: whether the settings include a job.
+        on_failure: is called as soon as a failure has been confirmed.
+
+    Attributes:
+        activity: describes the current work.
+    """
+
+    def __init__(
+        self,
+        runner: SuiteRunner,
+        is_chosen: Callable[[Job], bool],
+        dismissals: Dismissals,
+        on_failure: Callable[[Failure], None],
+    ) -> None:
+        self._runner = runner
+        self._is_chosen = is_chosen
+        self._dismissals = dismissals
+        self._on_failure = on_failure
+        self._dependent: set[str] = set()
+        """The tests that have passed in the order of the suite, but not alone or not repeatedly."""
+        self._needs_new_sessions = False
+        self.plan = SuitePlan()
+        self.results = SuiteResults()
+        self._untried = deque[str]()
+        self._slow = deque[str]()
+        self.activity = "starting"
+
+    @property
+    def unrecorded(self) -> int:
+        """The number of tests that are still to be recorded."""
+        return len(self._untried) + len(self._slow)
+
+    @property
+    def remaining(self) -> list[Job]:
+        return list(filter(self._is_chosen, self.plan.remaining()))
+
+    def run(self, tests: Sequence[str], deadline_s: float) -> None:
+        self._untried.extend(tests)
+        turn_s = _FIRST_TURN_S
+        while self._untried:
+            self._record_for(self._untried, min(turn_s, (deadline_s - time.monotonic()) / 2))
+            if self._untried:
+                self._sweep_quick_writes_for(turn_s)
+            turn_s *= 2
+        for job in self.remaining:
+            if job.is_urgent:
+                self._sweep(job)
+        if self._slow:
+            self._record_for(self._slow, math.inf)
+        for job in self.remaining:
+            self._sweep(job)
+        self._sweep_undecided_writes()
+
+    def _sweep_undecided_writes(self) -> None:
+        """A test may write only once to the same data, as when it fills a cache."""
+        self._dependent.clear()
+        self._needs_new_sessions = True
+        for job, result in list(self.results.jobs.items()):
+            if job.is_urgent and result in ("missed", "unconfirmed"):
+                self._sweep(job)
+                if self.results.jobs[job] == "missed":
+                    self.results.jobs[job] = result
+
+    def _record_for(self, tests: deque[str], duration_s: float) -> None:
+        if self._runner.has_faults:
+            self._runner.end_session()
+        self._record_next(tests)  # this may start the session
+        end_s = time.monotonic() + duration_s
+        while tests and time.monotonic() < end_s:
+            self._record_next(tests)
+
+    def _record_next(self, tests: deque[str]) -> None:
+        test, results = tests[0], self.results
+        self.activity = f"recording {test}"
+        is_first = tests is self._untried
+        trial = self._runner.record(test, _FIRST_RECORDING_S if is_first else _RECORDING_S)
+        tests.popleft()
+        if trial.ending.outcome == "hung" and is_first:
+            self._slow.append(test)
+        elif trial.ending.outcome == "passed":
+            has_target = self.plan.add(test, trial.seconds, trial.calls)
+            results.tests["swept" if has_target else "callless"] += 1
+        elif trial.ending.outcome == "skipped":
+            results.tests["skipped"] += 1
+        else:
+            results.tests["failing"] += 1
+            results.problems.setdefault(trial.ending.text, []).append(test)
+
+    def _sweep_quick_writes_for(self, duration_s: float) -> None:
+        end_s = time.monotonic() + duration_s
+        for job in self.remaining:
+            is_quick = self.plan.reaches[job.target][0].seconds < _QUICK_S
+            if job.is_urgent and is_quick and time.monotonic() < end_s:
+                self._sweep(job)
+
+    def _sweep(self, job: Job) -> None:
+        self.activity = f"trying {job}"
+        result: JobResult = "missed"
+        failed = ((each.job.target.place, each.job.fault) for each in self.results.failures)
+        if (job.target.place, job.fault) in failed:
+            result = "failed"  # a further failure would have the same symptom
+        for reach in self.plan.reaches[job.target]:
+            if result == "missed" and reach.test not in self._dependent:
+                result = self._try(job, reach)
+        self.results.jobs[job] = result
+        self.plan.finish(job)
+
+    def _try(self, job: Job, reach: Reach) -> JobResult:
+        trial = self._attempt(job, reach)
+        if not _is_decided(trial) and self._passes(reach):
+            trial = self._attempt(job, reach)
+        if not _is_decided(trial):
+            return "missed"
+        if self._is_handed_over(job, reach, trial):
+            return "reported"
+        if trial.ending.outcome in ("failed", "hung"):
+            return self._confirm(job, reach, trial)
+        if not trial.ending.is_clean:
+            self._passes(reach)  # its teardown removes what was left
+        if trial.ending.outcome == "reported":
+            return "reported"
+        return self._compare(job, reach) if job.target.is_write else "passed"
+
+    def _is_handed_over(self, job: Job, reach: Reach, trial: Trial) -> bool:
+        """Whether the code has reported the error, although the test has not ended with it."""
+        has_run_twice = job.fault == "lost-reply" and job.target.is_write and trial.is_repeated
+        if trial.ending.has_given_up and not has_run_twice:
+            return True
+        reaction = trial.reaction
+        if reaction.has_reached_test:  # unless the test also catches an error without a fault
+            return not self._attempt(None, reach).reaction.has_reached_test
+        if reaction.has_left_project and not trial.is_repeated:
+            return not self._attempt(None, reach).reaction.has_left_project
+        return False
+
+    def _attempt(
+        self, job: Job | None, reach: Reach, hang_s: float = _HANG_S, *, compares: bool = False
+    ) -> Trial:
+        if self._needs_new_sessions:
+            self._runner.end_session()
+        limit_s = hang_s + _SLOWDOWN * reach.seconds
+        return self._runner.attempt(reach.test, job, reach.ordinal, limit_s, compares=compares)
+
+    def _passes(self, reach: Reach, times: int = 1) -> bool:
+        """Whether a test passes that often in a row without a fault, in a new session if necessary."""
+
+        def passes_each_time() -> bool:
+            trials = (self._attempt(None, reach) for _ in range(times))
+            return all(trial.ending.outcome == "passed" for trial in trials)
+
+        had_faults = self._runner.has_faults
+        if passes_each_time():
+            return True
+        if had_faults:
+            self._runner.end_session()
+            if passes_each_time():
+                return True
+        self._dependent.add(reach.test)
+        return False
+
+    def _confirm(self, job: Job, reach: Reach, first: Trial) -> JobResult:
+        """The number of passes varies, so that no periodic failure coincides with each fault."""
+        is_hang = first.ending.outcome == "hung"
+        for repetition in range(_CONFIRMATIONS):
+            if not self._passes(reach, times=2 + repetition):
+                return "missed"
+            is_last = repetition == _CONFIRMATIONS - 1
+            trial = self._attempt(job, reach, _CONFIRMED_HANG_S if is_last else _HANG_S)
+            if trial.struck is None or trial.ending.outcome not in ("failed", "hung"):
+                return "unconfirmed" if not is_hang else _result_after_delay(trial)
+        self._add(Failure(job, reach, trial))
+        return "failed"
+
+    def _compare(self, job: Job, reach: Reach) -> JobResult:
+        """Look for a lead. Each further recording shows more of what varies without faults."""
+        outcomes: list[AttemptOutcome] = []
+        deviations: list[Deviation] = []
+        began_s = time.monotonic()
+        for repetition in range(1 + _CONFIRMATIONS):
+            if repetition == _CONFIRMATIONS:  # so that times in whole seconds vary
+                time.sleep(max(0.0, began_s + 1 - time.monotonic()))
+            trial = self._attempt(job, reach, compares=True)
+            pair = [
+                self._outcome(trial),
+                self._outcome(self._attempt(None, reach, compares=True)),
+            ]
+            if trial.struck is None or not all(pair):
+                return "passed"
+            outcomes += filter(None, pair)
+            comparison = StateComparison(outcomes, self._dismissals)
+            faulty = [each for each in outcomes if each.schedule != NO_FAULTS]
+            deviations = list(filter(None, map(comparison.deviation, faulty)))
+            if len(deviations) < len(faulty) or not all(
+                map(deviations[0].resembles, deviations)
+            ):
+                return "passed"
+        self._add(Failure(job, reach, trial, deviations[0]))
+        return "failed"
+
+    def _outcome(self, trial: Trial) -> AttemptOutcome | None:
+        change = trial.change
+        if change is None or trial.ending.outcome != "passed":
+            return None
+        self.results.unread |= change.limits
+        self.results.unread |= {
+            f"the data of {name} ({why})" for name, why in change.unread.items()
+        }
+        schedule = NO_FAULTS
+        if call := trial.struck:
+            schedule = AttemptSchedule((FaultStep(call.fault, call.point),))
+        finished = Finished(AttemptRecord(purpose="sweep"), schedule, "", ())
+        return AttemptOutcome(finished=finished, acknowledged=(True,), change=change)
+
+    def _add(self, failure: Failure) -> None:
+        self.results.failures.append(failure)
+        self._on_failure(failure)
+
+
+def _is_decided(trial: Trial) -> bool:
+    return trial.struck is not None and trial.ending.outcome not in ("skipped", "unprepared")
+
+
+def _result_after_delay(trial: Trial) -> JobResult:
+    """A test that seemed to hang may only have waited before a retry."""
+    if trial.struck and trial.ending.outcome in ("passed", "reported"):
+        return "passed" if trial.ending.outcome == "passed" else "reported"
+    return "unconfirmed"

@@ -1,0 +1,163 @@
+"""The pytest session of a suite's sweep. It runs the tests that the sweep orders, in any order."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Generator, Iterator
+from multiprocessing.connection import Connection
+from typing import Any
+
+import pytest
+
+from splitbrain.campaigns.sweep.suite.callers import answer_queries
+from splitbrain.campaigns.sweep.suite.messages import (
+    BODY,
+    BODY_ENDED,
+    Collection,
+    Ending,
+    Order,
+)
+from splitbrain.campaigns.sweep.suite.project import Project
+from splitbrain.campaigns.sweep.suite.reactions import Reactions
+from splitbrain.pytest_plugin.attempts import ItemRun, Reported
+from splitbrain.pytest_plugin.second_session import override_options
+
+
+class SuiteSession:
+    """A pytest plugin. ``variable`` is the value of ``messages.CONNECTION``."""
+
+    _reactions: Reactions
+    _order: Order
+    _run: ItemRun
+
+    def __init__(self, variable: str) -> None:
+        descriptor, _, self._address = variable.partition(" ")
+        os.set_inheritable(int(descriptor), False)
+        self._connection = Connection(int(descriptor))
+        self._pid = os.getpid()
+        self._load_errors: dict[str, str] = {}
+        self._body_errors: list[BaseException] | None = None
+        """None until the current test has reached its body."""
+
+    @pytest.hookimpl(wrapper=True, tryfirst=True)
+    def pytest_cmdline_main(self, config: pytest.Config) -> Generator[None, Any, Any]:
+        override_options(config)
+        return (yield)
+
+    def pytest_collectreport(self, report: pytest.CollectReport) -> None:
+        if report.failed:
+            last_line = report.longreprtext.strip().rpartition("\n")[2]
+            self._load_errors[report.nodeid] = last_line.removeprefix("E").strip()
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtestloop(self, session: pytest.Session) -> bool:
+        config = session.config
+        items = {item.nodeid: item for item in session.items}
+        if not items:
+            return True  # pytest prints the reason
+        # The file of a doctest is the project's own.
+        files = {item.path for item in session.items if not hasattr(item, "dtest")}
+        project = Project(config.rootpath, files)
+        self._reactions = Reactions(project)
+        answer_queries(self._address, project, self._reactions)
+        arguments = {name: _argument_of(item) for name, item in items.items()}
+        with contextlib.suppress(EOFError):  # the sweep was killed
+            self._connection.send(Collection(arguments, self._load_errors))
+            while order := self._connection.recv():
+                if order.test in items:
+                    self._connection.send(self._execute(items[order.test], order))
+                else:
+                    self._connection.send(
+                        Ending("unprepared", "its ID differs between sessions")
+                    )
+        return True
+
+    def _execute(self, item: pytest.Item, order: Order) -> Ending:
+        file = item.getparent(pytest.File)  # type: ignore[type-abstract]
+        kept = file if order.is_isolated else item
+        # A fault may have broken the fixtures of the previous test.
+        with contextlib.suppress(Exception, pytest.fail.Exception):
+            item.session._setupstate.teardown_exact(kept)  # type: ignore[arg-type]
+        self._body_errors, self._order = None, order
+        self._run = run = ItemRun(item, lambda _: None)
+        run.run()
+        if os.getpid() != self._pid:  # a child of the test has returned to pytest
+            os._exit(1)
+        return self._ending(run)
+
+    def _ending(self, run: ItemRun) -> Ending:
+        failed = [entry for entry in run.reported if entry.report.failed]
+        if not failed and any(report.skipped for report in run.phases):
+            return Ending("skipped")
+        errors = self._body_errors
+        if errors is None:
+            text = (
+                _line_of(failed[0]) if failed else "its body cannot be separated from its setup"
+            )
+            return Ending("unprepared", text)
+        # A plugin such as pytest-check fails a report without an exception.
+        errors += [AssertionError() for each in failed if each.error is None]
+        if not errors or not failed:
+            return Ending("passed", is_clean=not failed)
+        is_reported = any(map(self._reactions.is_driver_error, errors))
+        return Ending(
+            outcome="reported" if is_reported else "failed",
+            text=_line_of(failed[0]),
+            details=failed[0].report.longreprtext,
+            is_clean=len(failed) <= len(errors),
+            has_given_up=all(map(self._reactions.is_giving_up, errors)),
+        )
+
+    @pytest.hookimpl(wrapper=True, trylast=True)
+    def pytest_runtest_call(self, item: pytest.Item) -> Generator[None]:
+        """A ``TestCase`` runs its ``setUp`` and ``tearDown`` in this phase."""
+        test_class = getattr(item, "cls", None)
+        call_method = getattr(test_class, "_callTestMethod", None)
+        if call_method is None:
+            with self._body():
+                return (yield)
+
+        def call_as_body(case: object, method: object) -> None:
+            __tracebackhide__ = True
+            with self._body():
+                call_method(case, method)
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(test_class, "_callTestMethod", call_as_body)
+            return (yield)
+
+    @contextlib.contextmanager
+    def _body(self) -> Iterator[None]:
+        __tracebackhide__ = True
+        self._pause(BODY)
+        self._body_errors = errors = []
+        reactions = self._reactions
+        reactions.begin()
+        try:
+            with reactions.tracing() if self._order.is_isolated else contextlib.nullcontext():
+                yield
+        except BaseException as error:
+            errors.append(error)
+            raise
+        finally:
+            errors += self._run.failures  # those of subtests
+            self._pause(BODY_ENDED)
+
+    def _pause(self, message: str) -> None:
+        if os.getpid() == self._pid:
+            self._connection.send(message)
+            self._connection.recv()
+
+
+def _argument_of(item: pytest.Item) -> str:
+    path = os.path.relpath(item.path, item.config.invocation_params.dir)
+    return "::".join([path, *item.nodeid.split("::")[1:]])
+
+
+def _line_of(entry: Reported) -> str:
+    crash = getattr(entry.report.longrepr, "reprcrash", None)
+    text: str = (
+        crash.message if crash else entry.report.longreprtext.strip().rpartition("\n")[2]
+    )
+    return text.partition("\n")[0]

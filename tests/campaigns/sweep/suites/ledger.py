@@ -1,0 +1,27 @@
+"""A project that uses SQL. A comment marks each line at which a sweep must find a bug."""
+
+import contextlib
+import os
+
+
+def connect():
+    if os.environ["DATABASE_URL"].startswith("mysql"):
+        import pymysql
+
+        return pymysql.connect(host="localhost", user="root", database="test", autocommit=True)
+    import psycopg2
+
+    connection = psycopg2.connect("postgres://shop:secret@localhost:5544/shop")
+    connection.autocommit = True
+    return connection
+
+
+def deposit():
+    for _ in range(2):
+        with contextlib.suppress(Exception), contextlib.closing(connect()) as connection:
+            connection.cursor().execute("INSERT INTO deposits VALUES (5)")  # failed
+            return
+
+
+def clear(connection):
+    connection.cursor().execute("DELETE FROM deposits")

@@ -1,0 +1,31 @@
+"""The tests of ``ledger``. Faults break the connection that they share."""
+
+import ledger
+import pytest
+
+
+@pytest.fixture(scope="session")
+def connection():
+    connection = ledger.connect()
+    connection.cursor().execute("CREATE TABLE deposits (amount int)")
+    return connection
+
+
+@pytest.fixture
+def cursor(connection):
+    cursor = connection.cursor()
+    yield cursor
+    cursor.execute("DELETE FROM deposits")
+
+
+def test_clear(connection, cursor):
+    cursor.execute("INSERT INTO deposits VALUES (1)")
+    ledger.clear(connection)
+    cursor.execute("SELECT count(*) FROM deposits")
+    assert cursor.fetchone() == (0,)
+
+
+def test_deposit(cursor):
+    ledger.deposit()
+    cursor.execute("SELECT sum(amount) FROM deposits")
+    assert cursor.fetchone() == (5,)

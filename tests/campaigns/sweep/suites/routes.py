@@ -1,0 +1,88 @@
+"""Code whose bugs depend on how a call is reached. A comment marks each line with a finding."""
+
+import asyncio
+import contextlib
+from concurrent.futures import ThreadPoolExecutor
+
+import redis
+import redis.asyncio
+
+client = redis.Redis(connection_pool=redis.ConnectionPool())
+
+
+def store(key):
+    client.set(key, "1")  # failed
+
+
+def careful():
+    store("key")
+
+
+def careless():
+    with contextlib.suppress(redis.RedisError):
+        store("key")
+
+
+def store_all(keys):
+    for position, key in enumerate(keys):
+        try:
+            client.set(key, "1")  # failed
+        except redis.RedisError:
+            if position == 0:
+                raise
+
+
+def in_a_pool():
+    with ThreadPoolExecutor() as pool:  # failed
+        pool.submit(client.set, "key", "1")
+
+
+async def in_a_task():
+    pool = redis.asyncio.ConnectionPool()
+    write = redis.asyncio.Redis(connection_pool=pool).set("key", "1")
+    await asyncio.gather(write, return_exceptions=True)  # failed
+    await pool.disconnect()
+
+
+@contextlib.asynccontextmanager
+async def _storing(own_client):
+    yield
+    await own_client.set("key", "1")  # failed
+
+
+async def in_a_context():
+    pool = redis.asyncio.ConnectionPool()
+    with contextlib.suppress(redis.RedisError):
+        async with _storing(redis.asyncio.Redis(connection_pool=pool)):
+            pass
+    await pool.disconnect()
+
+
+def increment():
+    client.incr("key")  # failed
+
+
+def with_a_broken_handler():
+    try:
+        client.set("key", "1")  # failed
+    except redis.RedisError as error:
+        raise RuntimeError(error.message) from None
+
+
+def giving_up():
+    with contextlib.suppress(redis.RedisError):
+        return client.set("key", "1")
+    raise RuntimeError("gave up")
+
+
+def unavailable():
+    try:
+        client.set("key", "1")
+    except redis.RedisError:
+        return 503
+    return 200
+
+
+def cached():
+    if not client.exists("cache"):
+        client.set("cache", "1")

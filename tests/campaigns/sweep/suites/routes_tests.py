@@ -1,0 +1,46 @@
+"""The tests of ``routes``."""
+
+import asyncio
+import time
+
+import pytest
+import routes
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+
+@pytest.fixture(autouse=True)
+def no_key():
+    routes.client.delete("key")
+
+
+@pytest.mark.parametrize(
+    "action",
+    [
+        routes.careful,
+        lambda: (time.sleep(0.05), routes.careless()),
+        lambda: routes.store_all(["first", "second", "key"]),
+        routes.in_a_pool,
+        lambda: asyncio.run(routes.in_a_task()),
+        lambda: asyncio.run(routes.in_a_context()),
+        routes.with_a_broken_handler,
+        routes.giving_up,
+    ],
+)
+def test_stored(action):
+    action()
+    assert routes.client.exists("key")
+
+
+def test_retry_by_a_library():
+    Retry(NoBackoff(), 1).call_with_retry(routes.increment, lambda _: None)
+    assert routes.client.get("key") == b"1"
+
+
+def test_status():
+    status = routes.unavailable()
+    assert status == 200
+
+
+def test_cache():
+    routes.cached()

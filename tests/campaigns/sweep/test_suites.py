@@ -1,0 +1,213 @@
+"""`pytest --splitbrain-sweep` finds the bugs of projects whose tests know nothing of it."""
+
+import json
+import re
+import shlex
+import shutil
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from splitbrain.campaigns.sweep.suite.expected import environment_of, servers_of
+from splitbrain.errors import RequestError
+from splitbrain.substrates.tools.procfs import find_program
+
+PROJECTS = Path(__file__).with_name("suites")
+STACK = """
+import splitbrain as sb
+
+services = {"queue": sb.Service("redis"), "web": sb.Service(command="false {port}")}
+SYSTEMS = {"shop": sb.Stack(services, env={"QUEUE": "{queue}", "WEB": "{web}"})}
+"""
+needs_redis = pytest.mark.skipif(
+    not find_program("redis-server"), reason="requires redis-server"
+)
+
+
+@pytest.fixture
+def project(tmp_path):
+    for path in PROJECTS.glob("*.py"):
+        shutil.copy(path, tmp_path)
+    (tmp_path / "pyproject.toml").touch()
+    return tmp_path
+
+
+def execute(directory, program, *arguments):
+    command = [Path(sys.executable).with_name(program), *arguments]
+    done = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
+    print(done.stdout, done.stderr)
+    return done
+
+
+def latest(project):
+    return json.loads((project / "store/suite/latest/suite.json").read_text())
+
+
+def harms(record):
+    failures = (each for finding in record["findings"] for each in finding["failures"])
+    return {failure["line"]: failure["harm"] for failure in failures}
+
+
+def marked_lines(path):
+    lines = enumerate(path.read_text().splitlines(), 1)
+    return {
+        number: found[1] for number, line in lines if (found := re.search(r"  # (\w+)$", line))
+    }
+
+
+@needs_redis
+@pytest.mark.processes
+def test_each_bug_is_one_finding_at_its_line_and_can_be_repeated_and_accepted(project):
+    selection = ["jobs_tests.py", "-k", "not hang and not flaky", "--splitbrain-depth=writes"]
+    sweep = ["pytest", *selection, "--splitbrain-sweep", "redis"]
+    assert execute(project, *sweep).returncode == 1
+    record = latest(project)
+    expected = marked_lines(project / "jobs.py")
+    assert harms(record) == {line: harm for line, harm in expected.items() if harm != "hung"}
+    counts = record["counts"]
+    assert [counts[f"tests_{kind}"] for kind in ("swept", "failing", "callless")] == [8, 1, 1]
+    assert (counts["write_sites_covered"], counts["faults_reported"]) == (9, 4)
+
+    findings = {finding["id"]: finding for finding in record["findings"]}
+    assert len(findings) == 5
+    assert [each["function"] for each in findings["redis-driver-retries"]["failures"]] == [
+        "vote"
+    ] * 2
+    finding = findings["jobs-push"]
+    assert finding["failures"][0]["is_repeated"]
+    command = shlex.split(finding["failures"][0]["command"])
+    repetition = execute(project, *command)
+    assert repetition.returncode == 1
+    assert "assert 3 == 2" in repetition.stdout
+    assert execute(project, "splitbrain", "known", "jobs-push").returncode == 0
+    assert execute(project, *command).returncode == 0
+
+
+@needs_redis
+@pytest.mark.processes
+@pytest.mark.deep
+@pytest.mark.parametrize(("test", "exit_code"), [("correct", 0), ("hang", 1), ("flaky", 3)])
+def test_verdict(project, test, exit_code):
+    done = execute(project, "pytest", "jobs_tests.py", "-k", test, "--splitbrain-sweep=redis")
+    assert done.returncode == exit_code
+    assert list(harms(latest(project)).values()) == (["hung"] if test == "hang" else [])
+
+
+@pytest.mark.processes
+@pytest.mark.deep
+@pytest.mark.parametrize(
+    ("server", "program"),
+    [
+        ("postgres://shop:secret@localhost:5544/shop", "pg_ctlcluster"),
+        ("postgres://shop:@localhost:5544/shop", "pg_ctlcluster"),
+        ("mysql", "mariadbd"),
+    ],
+)
+def test_a_session_that_a_fault_has_broken_is_replaced(project, server, program):
+    if not find_program(program):
+        pytest.skip(f"requires {program}")
+    execute(project, "pytest", "ledger_tests.py", f"--splitbrain-sweep={server}")
+    record = latest(project)
+    assert harms(record) == marked_lines(project / "ledger.py")
+    assert "faults_missed" not in record["counts"]
+
+
+@needs_redis
+@pytest.mark.processes
+@pytest.mark.deep
+def test_a_bug_is_found_by_any_route_and_giving_up_is_none(project):
+    execute(project, "pytest", "routes_tests.py", "--splitbrain-sweep=redis")
+    record = latest(project)
+    assert harms(record) == marked_lines(project / "routes.py")
+    assert record["counts"]["write_sites_covered"] == record["counts"]["write_sites"] == 10
+
+
+@pytest.mark.skipif(not find_program("mongod"), reason="requires mongod")
+@pytest.mark.processes
+@pytest.mark.deep
+def test_a_client_that_discovers_its_server_still_gets_faults(project):
+    (project / "notes.py").write_text(
+        "import pymongo\n"
+        "notes = pymongo.MongoClient(retryWrites=False).db.notes\n"
+        "def add():\n    notes.insert_one({})\n"
+    )
+    (project / "test_notes.py").write_text("import notes\ndef test_add():\n    notes.add()\n")
+    execute(project, "pytest", "test_notes.py", "--splitbrain-sweep=mongodb")
+    assert latest(project)["counts"]["faults_reported"] >= 2
+
+
+@pytest.mark.parametrize(
+    "flag", ["--splitbrain-sweep=test_a.py", "--splitbrain-attempt=lost-reply at jobs.py:4"]
+)
+def test_a_mistaken_command_runs_no_test(project, flag):
+    (project / "test_a.py").write_text("open('imported', 'w')")
+    assert execute(project, "pytest", flag).returncode in (2, 4)
+    assert not (project / "imported").exists()
+
+
+@pytest.mark.skipif(not find_program("rabbitmq-server"), reason="requires rabbitmq-server")
+@pytest.mark.processes
+@pytest.mark.deep
+def test_a_message_that_is_published_twice_is_found(project):
+    execute(project, "pytest", "outbox_tests.py", "--splitbrain-sweep=rabbitmq")
+    assert harms(latest(project)) == marked_lines(project / "outbox.py")
+
+
+@needs_redis
+@pytest.mark.processes
+@pytest.mark.deep
+def test_the_configuration_can_name_a_stack(project):
+    (project / "pyproject.toml").write_text(
+        'tool.pytest.ini_options.splitbrain_sweep = "stack.py"'
+    )
+    (project / "stack.py").write_text(STACK)
+    (project / "conftest.py").write_text(
+        "import os, redis\n"
+        "assert redis.from_url(os.environ['QUEUE']).ping() and 'WEB' not in os.environ\n"
+    )
+    selection = ["jobs_tests.py", "-k", "push", "--junitxml=out/junit.xml"]
+    assert execute(project, "pytest", *selection, "--splitbrain-sweep").returncode == 1
+    assert "jobs-push" in (project / "out/junit.xml").read_text()
+    command = shlex.split(latest(project)["findings"][0]["failures"][0]["command"])
+    assert execute(project, *command).returncode == 1
+
+
+@needs_redis
+@pytest.mark.processes
+def test_the_servers_of_the_user_get_no_connection(project):
+    with (
+        socket.create_server(("127.0.0.1", 0)) as same_port,
+        socket.create_server(("127.0.0.1", 0)) as other,
+    ):
+        port, other_port = same_port.getsockname()[1], other.getsockname()[1]
+        (project / "conftest.py").write_text(
+            "import os, socket, redis\n"
+            "redis.from_url(os.environ['REDIS_URL']).flushall()\n"
+            f"socket.socket().connect_ex(('127.0.0.1', {other_port}))\n"
+        )
+        server = f"--splitbrain-sweep=redis://localhost:{port}"
+        done = execute(project, "pytest", "jobs_tests.py", "-k", "without_calls", server)
+        for listener in (same_port, other):
+            listener.setblocking(False)
+            with pytest.raises(BlockingIOError):
+                listener.accept()
+    assert done.returncode == 3
+    assert "no passing test has a call that can get a fault" in done.stdout
+    assert f"such as 127.0.0.1:{other_port}" in done.stdout
+
+
+def test_the_first_sql_server_gets_the_common_variable():
+    variables = environment_of(servers_of("MariaDB, postgresql://a%40b:c@localhost/d"))
+    assert variables["DATABASE_URL"] == "mysql://root@127.0.0.1:3306/test"
+    assert (variables["PGUSER"], variables["PGDATABASE"]) == ("a@b", "d")
+
+
+@pytest.mark.parametrize(
+    "text", ["", "sqlite", "redis,valkey", "redis://db.example:6379", "redis://localhost:x"]
+)
+def test_a_wrong_list_of_servers_is_rejected(text):
+    with pytest.raises(RequestError):
+        servers_of(text)
