@@ -185,6 +185,14 @@ def pytest_configure(config: pytest.Config) -> None:
         "sweep(stack, *, depth, jobs, minutes, ...): repeat the test with a fault at each call between "
         "the services of a splitbrain.Stack; the test uses the sweep fixture",
     )
+    if (
+        config.getoption("--splitbrain-sweep") is not None
+        and _ENVIRONMENT_KEY not in config.stash
+    ):
+        raise pytest.UsageError(
+            "--splitbrain-sweep must start before any conftest.py is loaded. "
+            "Load the plugin with -p splitbrain.pytest_plugin, instead of with pytest_plugins"
+        )
     if config.getoption("--splitbrain-repeat") < 1:
         raise pytest.UsageError("invalid value for --splitbrain-repeat: expected at least 1")
     base_seed = getattr(config, "workerinput", {}).get(_BASE_SEED)

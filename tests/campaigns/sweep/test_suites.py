@@ -122,7 +122,7 @@ def test_a_bug_is_found_by_any_route_and_giving_up_is_none(project):
     execute(project, "pytest", "routes_tests.py", "--splitbrain-sweep=redis")
     record = latest(project)
     assert harms(record) == marked_lines(project / "routes.py")
-    assert record["counts"]["write_sites_covered"] == record["counts"]["write_sites"] == 10
+    assert record["counts"]["write_sites_covered"] == record["counts"]["write_sites"] == 11
 
 
 @pytest.mark.skipif(not find_program("mongod"), reason="requires mongod")

@@ -1,5 +1,7 @@
 """The tests of ``ledger``. Faults break the connection that they share."""
 
+import time
+
 import ledger
 import pytest
 
@@ -26,6 +28,7 @@ def test_clear(connection, cursor):
 
 
 def test_deposit(cursor):
+    time.sleep(0.1)  # the quicker test gets its faults first
     ledger.deposit()
     cursor.execute("SELECT sum(amount) FROM deposits")
     assert cursor.fetchone() == (5,)

@@ -83,6 +83,11 @@ def unavailable():
     return 200
 
 
+def weakly_tested():
+    with contextlib.suppress(redis.RedisError):
+        client.set("key", "1", ex=600)  # failed
+
+
 def cached():
     if not client.exists("cache"):
         client.set("cache", "1")

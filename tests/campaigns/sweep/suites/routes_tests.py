@@ -37,6 +37,16 @@ def test_retry_by_a_library():
     assert routes.client.get("key") == b"1"
 
 
+def test_too_weak():
+    routes.weakly_tested()
+
+
+def test_strong():
+    time.sleep(0.1)
+    routes.weakly_tested()
+    assert routes.client.exists("key")
+
+
 def test_status():
     status = routes.unavailable()
     assert status == 200

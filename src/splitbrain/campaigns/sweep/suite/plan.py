@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import bisect
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -16,7 +17,6 @@ FAULTS: Final = (*_RESETS, "deadlock", "serialization-failure", "read-only")
 """The faults that take no time, so that the timers of a test do not expire."""
 _TARGETS: Final = decisions.FaultTargets(unkillable={CLIENT})
 _REDIS_COMMAND: Final = re.compile(r"(?:^|\[|, )([A-Z][A-Z_.]+)")
-_REACHES_MAX: Final = 3
 
 
 class Place(NamedTuple):
@@ -79,7 +79,7 @@ class SuitePlan:
     """The targets that the recordings have shown, and their remaining faults.
 
     Attributes:
-        reaches: the quickest tests of each target.
+        reaches: the tests of each target, from the quickest.
         omitted: the number of calls that get no faults, by the role of their caller, or ``unknown``.
         unknown_writes: a test for each kind of write whose caller is unknown.
     """
@@ -113,7 +113,7 @@ class SuitePlan:
             if counts[place] > 1:
                 reached[Target(place, is_write, "last")] = entry
         for target, (call, reach) in reached.items():
-            self.reaches[target] = sorted([*self.reaches.get(target, ()), reach])[:_REACHES_MAX]
+            bisect.insort(self.reaches.setdefault(target, []), reach)
             for fault in FAULTS:
                 if decisions.can_strike(fault, call, _TARGETS):
                     self._jobs.setdefault(Job(target, fault), True)

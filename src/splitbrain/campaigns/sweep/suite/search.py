@@ -6,19 +6,22 @@ only if it alternates with passes without the fault, and the session is replaced
 
 from __future__ import annotations
 
+import contextlib
 import math
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from operator import itemgetter
 from typing import Final, Literal, NamedTuple
 
 from splitbrain.campaigns.sweep.calls import NO_FAULTS, AttemptSchedule, FaultStep
 from splitbrain.campaigns.sweep.planning.findings import Finished
 from splitbrain.campaigns.sweep.states.leads import AttemptOutcome, Deviation, StateComparison
 from splitbrain.campaigns.sweep.states.variation import Dismissals
+from splitbrain.campaigns.sweep.suite.messages import Reaction
 from splitbrain.campaigns.sweep.suite.plan import Job, Reach, SuitePlan
-from splitbrain.campaigns.sweep.suite.runner import SuiteRunner, Trial
+from splitbrain.campaigns.sweep.suite.runner import OutOfTime, SuiteRunner, Trial
 from splitbrain.results.sweeps import AttemptRecord
 
 _FIRST_TURN_S: Final = 20.0
@@ -32,6 +35,9 @@ _HANG_S: Final = 10.0
 _CONFIRMED_HANG_S: Final = 40.0
 _SLOWDOWN: Final = 3
 _CONFIRMATIONS: Final = 2
+_REACHES_MAX: Final = 3
+"""The number of tests that are tried until one repeats a call."""
+_FURTHER_TESTS_MAX: Final = 20
 
 JobResult = Literal["passed", "reported", "failed", "unconfirmed", "missed"]
 
@@ -87,6 +93,7 @@ class SuiteSearch:
         self._dependent: set[str] = set()
         """The tests that have passed in the order of the suite, but not alone or not repeatedly."""
         self._needs_new_sessions = False
+        self._tried: set[tuple[Job, Reach]] = set()
         self.plan = SuitePlan()
         self.results = SuiteResults()
         self._untried = deque[str]()
@@ -118,6 +125,31 @@ class SuiteSearch:
         for job in self.remaining:
             self._sweep(job)
         self._sweep_undecided_writes()
+        with contextlib.suppress(OutOfTime):  # the verdict counts the rest
+            self._sweep_further_tests()
+
+    @property
+    def further_tests(self) -> list[tuple[Job, Reach]]:
+        """The quickest test may be too weak to notice the harm of a write's fault that it survives."""
+        pairs = [
+            (position, job, reach)
+            for job, result in self.results.jobs.items()
+            if job.is_urgent and result == "passed"
+            for position, reach in enumerate(self.plan.reaches[job.target])
+            if (job, reach) not in self._tried
+        ]
+        return [(job, reach) for _, job, reach in sorted(pairs, key=itemgetter(0))]
+
+    def _sweep_further_tests(self) -> None:
+        counts = Counter[Job]()
+        for job, reach in self.further_tests:
+            counts[job] += 1
+            if counts[job] > _FURTHER_TESTS_MAX or self.results.jobs[job] == "failed":
+                continue
+            self.activity = f"trying {job} in {reach.test}"
+            result = self._try(job, reach)
+            if result in ("failed", "unconfirmed"):
+                self.results.jobs[job] = result
 
     def _sweep_undecided_writes(self) -> None:
         """A test may write only once to the same data, as when it fills a cache."""
@@ -128,6 +160,7 @@ class SuiteSearch:
                 self._sweep(job)
                 if self.results.jobs[job] == "missed":
                     self.results.jobs[job] = result
+        self._needs_new_sessions = False
 
     def _record_for(self, tests: deque[str], duration_s: float) -> None:
         if self._runner.has_faults:
@@ -167,39 +200,38 @@ class SuiteSearch:
         failed = ((each.job.target.place, each.job.fault) for each in self.results.failures)
         if (job.target.place, job.fault) in failed:
             result = "failed"  # a further failure would have the same symptom
-        for reach in self.plan.reaches[job.target]:
+        for reach in self.plan.reaches[job.target][:_REACHES_MAX]:
             if result == "missed" and reach.test not in self._dependent:
                 result = self._try(job, reach)
         self.results.jobs[job] = result
         self.plan.finish(job)
 
     def _try(self, job: Job, reach: Reach) -> JobResult:
+        self._tried.add((job, reach))
         trial = self._attempt(job, reach)
         if not _is_decided(trial) and self._passes(reach):
             trial = self._attempt(job, reach)
         if not _is_decided(trial):
             return "missed"
-        if self._is_handed_over(job, reach, trial):
-            return "reported"
+        is_undisturbed = trial.ending.outcome == "passed" and trial.ending.is_clean
+        if not is_undisturbed or any(trial.reaction):
+            control = self._control(reach)
+            if _is_reported(job, trial, control.reaction):
+                return "reported"
         if trial.ending.outcome in ("failed", "hung"):
             return self._confirm(job, reach, trial)
-        if not trial.ending.is_clean:
-            self._passes(reach)  # its teardown removes what was left
-        if trial.ending.outcome == "reported":
-            return "reported"
         return self._compare(job, reach) if job.target.is_write else "passed"
 
-    def _is_handed_over(self, job: Job, reach: Reach, trial: Trial) -> bool:
-        """Whether the code has reported the error, although the test has not ended with it."""
-        has_run_twice = job.fault == "lost-reply" and job.target.is_write and trial.is_repeated
-        if trial.ending.has_given_up and not has_run_twice:
-            return True
-        reaction = trial.reaction
-        if reaction.has_reached_test:  # unless the test also catches an error without a fault
-            return not self._attempt(None, reach).reaction.has_reached_test
-        if reaction.has_left_project and not trial.is_repeated:
-            return not self._attempt(None, reach).reaction.has_left_project
-        return False
+    def _control(self, reach: Reach) -> Trial:
+        """Run a test without a fault, and replace a session that the last one has broken.
+
+        The errors of a broken connection would otherwise make the next faults seem reported.
+        """
+        trial = self._attempt(None, reach)
+        if trial.ending.outcome != "passed" or not trial.ending.is_clean:
+            self._runner.end_session()
+            trial = self._attempt(None, reach)
+        return trial
 
     def _attempt(
         self, job: Job | None, reach: Reach, hang_s: float = _HANG_S, *, compares: bool = False
@@ -282,6 +314,16 @@ class SuiteSearch:
     def _add(self, failure: Failure) -> None:
         self.results.failures.append(failure)
         self._on_failure(failure)
+
+
+def _is_reported(job: Job, trial: Trial, usual: Reaction) -> bool:
+    """``usual`` is the reaction without a fault, because a test may provoke errors itself."""
+    has_run_twice = job.fault == "lost-reply" and job.target.is_write and trial.is_repeated
+    if trial.ending.outcome == "reported" or (trial.ending.has_given_up and not has_run_twice):
+        return True
+    if trial.reaction.has_reached_test:
+        return not usual.has_reached_test
+    return trial.reaction.has_left_project and not (trial.is_repeated or usual.has_left_project)
 
 
 def _is_decided(trial: Trial) -> bool:

@@ -229,6 +229,23 @@ class SuiteVerdict:
         if new:
             yield Entry(Label.NEXT, f"to accept a finding: splitbrain known {new[0].id}")
 
+    def _broken_tests(self, counts: Counter[str]) -> Iterator[Entry]:
+        results = self.search.results
+        if results.problems:
+            kinds = Counter[str]()
+            for error, tests in results.problems.items():
+                kinds[error.partition(":")[0]] += len(tests)
+            [(kind, number)] = kinds.most_common(1)
+            error = next(each for each in results.problems if each.partition(":")[0] == kind)
+            tests = results.problems[error]
+            failing = plural(counts["tests_failing"], "test that fails", "tests that fail")
+            yield Entry(Label.UNTESTED, f"{failing} without faults, such as {tests[0]}")
+            yield Entry("", f"{count(number)} with an error like {shorten(error, _TEXT_MAX)}")
+        for path, error in list(self.load_errors.items())[:1]:
+            files = plural(len(self.load_errors), "file")
+            yield Entry(Label.UNTESTED, f"{files} that pytest could not load, such as {path}")
+            yield Entry("", shorten(error, _TEXT_MAX))
+
     def _limits(self, counts: Counter[str]) -> Iterator[Entry]:
         results = self.search.results
         if counts["tests_unrecorded"] or counts["faults_remaining"]:
@@ -237,15 +254,10 @@ class SuiteVerdict:
             yield Entry(Label.UNTESTED, f"{left}, because {self.obstacle}")
             if self.obstacle == OUT_OF_TIME:
                 yield Entry(Label.NEXT, "to test more: raise --splitbrain-minutes")
-        if results.problems:
-            error, tests = max(results.problems.items(), key=lambda item: len(item[1]))
-            failing = plural(counts["tests_failing"], "test that fails", "tests that fail")
-            yield Entry(Label.UNTESTED, f"{failing} without faults, such as {tests[0]}")
-            yield Entry("", f"{count(len(tests))} with {shorten(error, _TEXT_MAX)}")
-        for path, error in list(self.load_errors.items())[:1]:
-            files = plural(len(self.load_errors), "file")
-            yield Entry(Label.UNTESTED, f"{files} that pytest could not load, such as {path}")
-            yield Entry("", shorten(error, _TEXT_MAX))
+        if further := self.search.further_tests:
+            attempts = plural(len(further), "attempt")
+            yield Entry(Label.UNTESTED, f"{attempts} of survived faults in slower tests")
+        yield from self._broken_tests(counts)
         if counts["tests_callless"] or counts["tests_skipped"]:
             yield Entry(
                 Label.UNTESTED,
@@ -297,7 +309,7 @@ def _explanation(failure: SiteFailure) -> Iterator[str]:
     if failure.is_repeated_by_driver:
         reaction = f"the driver sent the request of {failure.place} again"
     elif failure.is_repeated:
-        reaction = "the code sent the request again"
+        reaction = "the same request was sent again"
     elif failure.is_logged:
         reaction = "the code logged the error, but did not raise it"
     else:
