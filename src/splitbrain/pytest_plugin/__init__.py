@@ -36,8 +36,6 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import pytest
 
-from splitbrain.campaigns.sweep.suite.messages import CONNECTION
-
 if TYPE_CHECKING:
     from splitbrain.campaigns.sweep.attempts.handle import Sweep
     from splitbrain.pytest_plugin.items import ItemAttempts
@@ -154,18 +152,26 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None]:
     """Sweep a suite before any of its code is loaded. Keep the variables for parallel copies."""
     options = early_config.known_args_namespace
-    if connection := os.environ.pop(CONNECTION, ""):
-        from splitbrain.pytest_plugin.suite_session import SuiteSession
-
-        early_config.pluginmanager.register(SuiteSession(connection))
-    elif options.splitbrain_sweep is not None and not options.help:
-        from splitbrain.pytest_plugin.suite import run_suite_sweep
-
-        raise SystemExit(run_suite_sweep(early_config, _results_dir(early_config)))
+    if options.splitbrain_sweep is not None and not options.help:
+        _begin_suite_sweep(early_config)
     elif any(re.search(r" at \S+\.py:\d+$", step) for step in options.splitbrain_attempt or ()):
         raise pytest.UsageError("this --splitbrain-attempt requires --splitbrain-sweep")
     early_config.stash[_ENVIRONMENT_KEY] = dict(os.environ)
     return (yield)
+
+
+def _begin_suite_sweep(config: pytest.Config) -> None:
+    """The first process runs the sweep and exits, and the second one runs the tests."""
+    from splitbrain.campaigns.sweep.suite.messages import CONNECTION
+
+    if connection := os.environ.pop(CONNECTION, ""):
+        from splitbrain.pytest_plugin.suite_session import SuiteSession
+
+        config.pluginmanager.register(SuiteSession(connection))
+    else:
+        from splitbrain.pytest_plugin.suite import run_suite_sweep
+
+        raise SystemExit(run_suite_sweep(config, _results_dir(config)))
 
 
 def pytest_configure(config: pytest.Config) -> None:

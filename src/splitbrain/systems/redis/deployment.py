@@ -85,9 +85,8 @@ class RedisDeployment(Deployment):
         address, password = self.testbed.client_address(node), self.system.password
         try:
             return await connected(address, password=password)
-        except (
-            AuthenticationError
-        ):  # a sweep has removed the password; Redis 5 has no user names
+        except AuthenticationError:
+            # A sweep has removed the password. This form comes second, because Redis 5 lacks it.
             return await connected(address, password=password, username="default")
 
     async def _query(self, node: str, *arguments: str) -> Any:

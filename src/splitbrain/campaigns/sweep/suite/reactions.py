@@ -43,10 +43,10 @@ class Reactions:
         logging.setLogRecordFactory(self._note_record)
         self._flags = mmap.mmap(-1, len(Reaction._fields))  # forked processes share them
         self._is_tracing = False
-        threading.settrace(
-            self._trace_call
-        )  # Python 3.11 cannot trace a thread that has started
         self._catcher: tuple[int, CodeType] | None = None
+        """Identifies a frame, because a reference would keep its variables alive."""
+        # Python 3.11 cannot begin to trace a thread that is already running.
+        threading.settrace(self._trace_call)
 
     def so_far(self) -> Reaction:
         return Reaction(*map(bool, self._flags[:]))
@@ -116,10 +116,7 @@ class Reactions:
     def _trace_project(self, frame: FrameType, event: str, argument: Any) -> Any:
         if event == "exception" and self.is_driver_error(argument[1]):
             self._note("has_reached_project")
-            self._catcher = (
-                id(frame),
-                frame.f_code,
-            )  # a reference would keep its variables alive
+            self._catcher = id(frame), frame.f_code
         return self._trace_project
 
     def _trace_test(self, frame: FrameType, event: str, argument: Any) -> Any:

@@ -147,9 +147,9 @@ class SuiteSearch:
             if counts[job] > _FURTHER_TESTS_MAX or self.results.jobs[job] == "failed":
                 continue
             self.activity = f"trying {job} in {reach.test}"
+            earlier = self.results.jobs[job]
             result = self._try(job, reach)
-            if result in ("failed", "unconfirmed"):
-                self.results.jobs[job] = result
+            self.results.jobs[job] = result if result in ("failed", "unconfirmed") else earlier
 
     def _sweep_undecided_writes(self) -> None:
         """A test may write only once to the same data, as when it fills a cache."""
@@ -158,7 +158,7 @@ class SuiteSearch:
         for job, result in list(self.results.jobs.items()):
             if job.is_urgent and result in ("missed", "unconfirmed"):
                 self._sweep(job)
-                if self.results.jobs[job] == "missed":
+                if result == "unconfirmed" and self.results.jobs[job] != "failed":
                     self.results.jobs[job] = result
         self._needs_new_sessions = False
 
@@ -260,6 +260,7 @@ class SuiteSearch:
 
     def _confirm(self, job: Job, reach: Reach, first: Trial) -> JobResult:
         """The number of passes varies, so that no periodic failure coincides with each fault."""
+        self.results.jobs[job] = "unconfirmed"  # in case the time runs out
         is_hang = first.ending.outcome == "hung"
         for repetition in range(_CONFIRMATIONS):
             if not self._passes(reach, times=2 + repetition):
