@@ -70,6 +70,12 @@ def _sweep(config: pytest.Config, store: Path) -> int:
     for name, flag in _INAPPLICABLE.items():
         if getattr(options, name, None):
             raise RequestError(f"{flag} does not apply to --splitbrain-sweep. Remove it")
+    if options.splitbrain_repeat != 1:
+        raise RequestError(
+            "--splitbrain-repeat does not apply to --splitbrain-sweep. Remove it"
+        )
+    if options.splitbrain_depth == "full":
+        raise RequestError("--splitbrain-sweep has only the depths writes and calls")
     junit = getattr(options, "xmlpath", None)
     configuration, _ = split_configuration(config.invocation_params.args)
     configuration = [*configuration, f"--splitbrain-sweep={options.splitbrain_sweep}"]

@@ -23,7 +23,7 @@ services = {"queue": sb.Service("redis"), "web": sb.Service(command="false {port
 SYSTEMS = {"shop": sb.Stack(services, env={"QUEUE": "{queue}", "WEB": "{web}"})}
 """
 needs_redis = pytest.mark.skipif(
-    not find_program("redis-server"), reason="requires redis-server"
+    not find_program("redis-server"), reason="redis-server is not installed"
 )
 
 
@@ -69,6 +69,7 @@ def test_each_bug_is_one_finding_at_its_line_and_can_be_repeated_and_accepted(pr
     assert harms(record) == {line: harm for line, harm in expected.items() if harm != "hung"}
     counts = record["counts"]
     assert [counts[f"tests_{kind}"] for kind in ("swept", "failing", "callless")] == [8, 1, 1]
+    assert any("beyond the depth writes" in line for line in record["details"])
     assert (counts["write_sites_covered"], counts["faults_reported"]) == (9, 4)
 
     findings = {finding["id"]: finding for finding in record["findings"]}
@@ -108,7 +109,7 @@ def test_verdict(project, test, exit_code):
 )
 def test_a_session_that_a_fault_has_broken_is_replaced(project, server, program):
     if not find_program(program):
-        pytest.skip(f"requires {program}")
+        pytest.skip(f"{program} is not installed")
     execute(project, "pytest", "ledger_tests.py", f"--splitbrain-sweep={server}")
     record = latest(project)
     assert harms(record) == marked_lines(project / "ledger.py")
@@ -125,7 +126,7 @@ def test_a_bug_is_found_by_any_route_and_giving_up_is_none(project):
     assert record["counts"]["write_sites_covered"] == record["counts"]["write_sites"] == 11
 
 
-@pytest.mark.skipif(not find_program("mongod"), reason="requires mongod")
+@pytest.mark.skipif(not find_program("mongod"), reason="mongod is not installed")
 @pytest.mark.processes
 @pytest.mark.deep
 def test_a_client_that_discovers_its_server_still_gets_faults(project):
@@ -148,7 +149,9 @@ def test_a_mistaken_command_runs_no_test(project, flag):
     assert not (project / "imported").exists()
 
 
-@pytest.mark.skipif(not find_program("rabbitmq-server"), reason="requires rabbitmq-server")
+@pytest.mark.skipif(
+    not find_program("rabbitmq-server"), reason="rabbitmq-server is not installed"
+)
 @pytest.mark.processes
 @pytest.mark.deep
 def test_a_message_that_is_published_twice_is_found(project):

@@ -86,7 +86,8 @@ class RedisDeployment(Deployment):
         try:
             return await connected(address, password=password)
         except AuthenticationError:
-            # A sweep has removed the password. This form comes second, because Redis 5 lacks it.
+            # If a sweep has removed the password, Redis accepts only a login with a user name.
+            # The first attempt has none, because Redis 5 does not support user names.
             return await connected(address, password=password, username="default")
 
     async def _query(self, node: str, *arguments: str) -> Any:

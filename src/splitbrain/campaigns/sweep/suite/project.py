@@ -1,4 +1,4 @@
-"""Tells a project's code from its tests, its libraries and its drivers."""
+"""Classifies each file as the project's code, a test or a library, and recognizes drivers."""
 
 from __future__ import annotations
 

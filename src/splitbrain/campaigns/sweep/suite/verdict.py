@@ -254,9 +254,15 @@ class SuiteVerdict:
             yield Entry(Label.UNTESTED, f"{left}, because {self.obstacle}")
             if self.obstacle == OUT_OF_TIME:
                 yield Entry(Label.NEXT, "to test more: raise --splitbrain-minutes")
+        deeper = len(list(self.search.plan.remaining())) - counts["faults_remaining"]
+        if deeper and not self.only:
+            yield Entry(Label.UNTESTED, f"{plural(deeper, 'fault')} beyond the depth writes")
         if further := self.search.further_tests:
             attempts = plural(len(further), "attempt")
-            yield Entry(Label.UNTESTED, f"{attempts} of survived faults in slower tests")
+            yield Entry(
+                Label.UNTESTED,
+                f"{attempts} to repeat, in other tests, a fault that one test survived",
+            )
         yield from self._broken_tests(counts)
         if counts["tests_callless"] or counts["tests_skipped"]:
             yield Entry(
