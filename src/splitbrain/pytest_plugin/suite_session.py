@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import signal
 from collections.abc import Generator, Iterator
 from multiprocessing.connection import Connection
 from typing import Any
@@ -36,6 +37,7 @@ class SuiteSession:
         os.set_inheritable(int(descriptor), False)
         self._connection = Connection(int(descriptor))
         self._pid = os.getpid()
+        signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
         self._load_errors: dict[str, str] = {}
         self._body_errors: list[BaseException] | None = None
         """None until the current test has reached its body."""

@@ -4,9 +4,11 @@ import json
 import re
 import shlex
 import shutil
+import signal
 import socket
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -200,6 +202,36 @@ def test_the_servers_of_the_user_get_no_connection(project):
     assert done.returncode == 3
     assert "no passing test has a call that can get a fault" in done.stdout
     assert f"such as 127.0.0.1:{other_port}" in done.stdout
+
+
+SLOW_TEST = """
+import os, time, pytest
+
+@pytest.fixture
+def resource():
+    yield
+    open("signs/torn-down", "w").close()
+
+def test_slow(resource):
+    open("signs/began", "w").close()
+    time.sleep(600)
+"""
+
+
+@needs_redis
+@pytest.mark.processes
+@pytest.mark.parametrize("is_interrupted", [True, pytest.param(False, marks=pytest.mark.deep)])
+def test_a_test_that_is_stopped_gets_its_teardown(project, is_interrupted):
+    (project / "test_slow.py").write_text(SLOW_TEST)
+    (project / "signs").mkdir()
+    argv = [sys.executable, "-m", "pytest", "test_slow.py", "--splitbrain-sweep=redis"]
+    with subprocess.Popen([*argv, "--splitbrain-minutes=0.3"], cwd=project) as process:
+        while not (project / "signs/began").exists() and process.poll() is None:
+            time.sleep(0.05)
+        if is_interrupted:
+            process.send_signal(signal.SIGINT)
+    assert process.returncode == 3
+    assert (project / "signs/torn-down").exists()
 
 
 def test_the_first_sql_server_gets_the_common_variable():

@@ -33,7 +33,7 @@ REFUSALS: Final = "logs/refused.txt"
 """Lists the addresses outside the sweep that the tests have tried."""
 _POLL_S: Final = 0.2
 _QUERY_S: Final = 1.0
-_TEARDOWN_S: Final = 10.0
+TEARDOWN_S: Final = 30.0
 
 
 class ProcessEnded(Exception):
@@ -146,13 +146,15 @@ class TestProcess:
         return None
 
     def close(self, *, is_idle: bool) -> None:
-        """An idle session gets some time to tear its fixtures down."""
+        """Interrupt any test, as Ctrl-C does, and give the session time to tear its fixtures down."""
         with self._resources:
             try:
-                if is_idle:
-                    self.send(None)
-                    with contextlib.suppress(subprocess.TimeoutExpired):
-                        self._process.wait(_TEARDOWN_S)
+                if not is_idle and self._process.poll() is None:
+                    os.killpg(self._process.pid, signal.SIGINT)
+                    self.send(None)  # ends the pause after the test's body
+                self.send(None)
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    self._process.wait(TEARDOWN_S)
             finally:
                 self._kill()
                 with self._finders_lock:

@@ -25,14 +25,13 @@ from splitbrain.campaigns.sweep.suite.messages import (
     verb_of,
 )
 from splitbrain.campaigns.sweep.suite.plan import Job, Place, command_of
-from splitbrain.campaigns.sweep.suite.process import LOG, ProcessEnded, TestProcess
+from splitbrain.campaigns.sweep.suite.process import LOG, TEARDOWN_S, ProcessEnded, TestProcess
 from splitbrain.campaigns.sweep.suite.servers import SuiteServers
 from splitbrain.errors import CannotError
 from splitbrain.substrates.tools.procfs import LABEL
 
 _FIXTURES_S: Final = 300.0
 """The time limit of the collection, and of each setup. It may include a database's migrations."""
-_TEARDOWN_S: Final = 30.0
 _LOG_LINES: Final = 15
 _NO_REACTION: Final = Reaction()
 _UNPREPARED: Final = Ending("unprepared")
@@ -243,7 +242,7 @@ class SuiteRunner:
     def _await_teardown(self, process: TestProcess) -> Ending:
         process.send(None)
         try:
-            ending: Ending = self._receive(_TEARDOWN_S)
+            ending: Ending = self._receive(TEARDOWN_S)
         except (ProcessEnded, TimeoutError) as error:
             return Ending("unprepared", str(error) or "its teardown did not end")
         self._is_idle = True

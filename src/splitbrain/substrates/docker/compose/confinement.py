@@ -339,6 +339,7 @@ def _main(policy: str, *argv: str) -> int:
     except OSError as error:
         os.write(2, f"cannot start {argv[0]}: {error.strerror}\n".encode())
         return _NOT_STARTED
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the program may still need its connections
     nothing = os.open(os.devnull, os.O_RDWR)
     for stream in (0, 1):  # so that the caller notices if the program closes a pipe
         os.dup2(nothing, stream)
