@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -12,6 +13,7 @@ from splitbrain.env.random import Random
 from splitbrain.errors import NotInstalled
 from splitbrain.runner.catalog import builtin
 from splitbrain.substrates.local.testbed import LocalSubstrate
+from splitbrain.substrates.tools.private import private_path
 from splitbrain.systems.stack.running import RunningStack
 from splitbrain.systems.stack.saved_data import save_data
 from splitbrain.systems.stack.system import StackSystem
@@ -65,6 +67,6 @@ def with_service_fixture(tmp_path):
                 assert not whole.crashes()
 
         substrate.run(main)
-        assert not (tmp_path / "data").exists()
+        assert not Path(private_path("data", label, holds_data=True)).exists()
 
     return call

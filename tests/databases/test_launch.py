@@ -49,8 +49,8 @@ def test_only_a_users_program_runs_in_the_current_directory(system, tool):
     flags = ("--system", system, "--load", "own.py", *SHORT)
     result = tool.call("run", "queue", *flags, PATH=f"bin:{os.environ['PATH']}")
     assert result.returncode == 0, result.stderr
-    expected = tool.directory if system == "own" else tool.run_directory() / "data" / "n1"
-    assert (tool.directory / "where").read_text() == f"{expected}\n"
+    where = Path((tool.directory / "where").read_text().strip())
+    assert where == tool.directory if system == "own" else where.match("splitbrain-*/data/n1")
 
 
 @pytest.mark.deep

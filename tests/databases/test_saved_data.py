@@ -4,6 +4,7 @@ import contextlib
 import os
 import socket
 import sys
+from pathlib import Path
 from types import SimpleNamespace
 from urllib.parse import urlsplit
 
@@ -343,9 +344,7 @@ def test_a_plugin_keeps_its_only_state(with_service):
 
 
 def test_files_keep_their_attributes_and_unsafe_copies_are_rejected(with_service, tmp_path):
-    data = tmp_path / "data/db-1"
-
-    def attributes():
+    def attributes(data):
         statuses = {path.name: path.lstat() for path in (data, *data.rglob("*"))}
         return {
             name: (it.st_mode, it.st_uid, it.st_nlink, it.st_mtime_ns)
@@ -353,6 +352,7 @@ def test_files_keep_their_attributes_and_unsafe_copies_are_rejected(with_service
         }
 
     async def body(db):
+        data = Path(db.node.data_dir)
         with pytest.raises(Unsupported, match="db-1: the data directory is empty"):
             await db.save()
         (data / "link").symlink_to(tmp_path / "logs")
@@ -371,13 +371,13 @@ def test_files_keep_their_attributes_and_unsafe_copies_are_rejected(with_service
             os.chown(data / "twin", 65534, 65534)
         with socket.socket(socket.AF_UNIX) as listener, contextlib.chdir(data):
             listener.bind("socket")
-        expected = attributes()
+        expected = attributes(data)
         del expected["socket"]
         restore = await db.save()
         (data / "twin").write_text("changed")
         (data / "outside").symlink_to(tmp_path / "logs")
         await restore()
-        assert attributes() == expected
+        assert attributes(data) == expected
         assert (tmp_path / "logs/db-1.log").exists()
         assert (data / "twin").stat().st_blocks < 1 << 13
         with (data / "twin").open("rb") as file:

@@ -30,6 +30,7 @@ from splitbrain.contracts.testbed import (
 )
 from splitbrain.errors import SplitbrainError
 from splitbrain.substrates.local import LocalSubstrate
+from splitbrain.substrates.tools.private import PRIVATE_DIRECTORY
 from tests.runs import run_info
 
 TOY = Path(__file__).with_name("toy.py")
@@ -139,6 +140,20 @@ def state_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("XDG_STATE_HOME", str(home))
     monkeypatch.delenv("XDG_RUNTIME_DIR", raising=False)
     return home
+
+
+@pytest.fixture(params=["same file system", "other file system"])
+def data_file_system(request, tmp_path: Path, monkeypatch) -> Iterator[None]:
+    """Put the private directories where the run directory can get them by a rename, or cannot."""
+    if request.param == "same file system":
+        yield
+        return
+    if os.stat("/dev/shm").st_dev == tmp_path.stat().st_dev:
+        pytest.skip("the test's directory is in /dev/shm")
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
+        monkeypatch.setenv(PRIVATE_DIRECTORY, directory)
+        yield
+        assert os.listdir(directory) == []
 
 
 @pytest.fixture

@@ -127,6 +127,14 @@ def test_a_failed_run_keeps_log_times_configuration_and_data(real_case, has_loss
     assert contents(archive).items() >= expected.items()
 
 
+@pytest.mark.usefixtures("data_file_system")
+def test_data_reaches_the_archive_from_any_file_system(local_case) -> None:
+    local_case.nodes = ("n1",)
+    run_server(local_case, fails=True)
+    assert contents(local_case.directory / "postmortem/nodes/n1/data.tar.gz")["small"] == 9
+
+
+@pytest.mark.usefixtures("data_file_system")
 def test_a_valid_run_keeps_no_data(local_case) -> None:
     local_case.nodes = ("n1",)
     run_server(local_case, fails=False)

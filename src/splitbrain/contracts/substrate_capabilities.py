@@ -201,7 +201,11 @@ class HasRunInfo(Protocol):
 class RunDirectory(Protocol):
     @property
     def directory(self) -> str:
-        """The directory that contains ``logs`` and ``data``."""
+        """The directory that contains ``logs``."""
+
+    @property
+    def data_root(self) -> str:
+        """The directory that contains the data directory of each node."""
 
 
 class HasRunFiles(Protocol):

@@ -532,6 +532,8 @@ class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
         log_failures: recognizes the failures in the logs of programs.
         visits: the coverage points that the run reaches, and the invariants that it violates.
         postmortem: lets the run keep the nodes' files if it fails. If None, they are not kept.
+        has_persistent_data: the nodes use ``data`` in the directory itself, which may hold their
+            data from an earlier start. It is never removed.
     """
 
     spec: TestSpec
@@ -552,6 +554,7 @@ class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
     log_failures: LogFailures = msgspec.field(default_factory=LogFailures)
     visits: Visits = msgspec.field(default_factory=Visits)
     postmortem: Postmortem | None = None
+    has_persistent_data: bool = False
 
     def intend(self, act: str, target: Any, /, **fields: Any) -> int:
         """Record an action in the journal before performing it, and return the record's number."""

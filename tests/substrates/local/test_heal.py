@@ -44,6 +44,7 @@ class Local(Driven):
         super().assert_clean()
         assert self.processes == []
         assert not Path(private_path("sockets", self.label)).exists()
+        assert not Path(private_path("data", self.label, holds_data=True)).exists()
 
 
 @pytest.fixture

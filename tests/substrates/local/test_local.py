@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import stat
 import subprocess
 import sys
+import tempfile
 import time
 from pathlib import Path
 
@@ -28,7 +30,7 @@ from splitbrain.substrates.real import node as node_module
 from splitbrain.substrates.real.testbed import RealClocks
 from splitbrain.substrates.tools import procfs
 from splitbrain.substrates.tools.keeper import KEEPER_CGROUP
-from splitbrain.substrates.tools.private import private_path
+from splitbrain.substrates.tools.private import PRIVATE_DIRECTORY, private_path
 from splitbrain.substrates.tools.process_tree import ProcessTree
 
 pytestmark = pytest.mark.processes
@@ -75,6 +77,42 @@ def test_nothing_is_left_after_a_run(local_case, monkeypatch, tmp_path) -> None:
     assert (run / "config" / "n1" / "toy.json").exists()
 
 
+def test_data_is_outside_the_project(single_case, monkeypatch, tmp_path) -> None:
+    subprocess.run(["git", "init", "-q", tmp_path], check=True)
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    monkeypatch.setattr(tempfile, "tempdir", None)
+    monkeypatch.setenv("XDG_RUNTIME_DIR", "/dev/shm")
+
+    async def body(testbed) -> None:
+        data = Path(testbed.node("n1").data_dir)
+        assert not data.is_relative_to("/dev/shm")
+        git = await testbed.node("n1").exec(["git", "-C", str(data), "status"], timeout_s=30.0)
+        assert git.code == 128
+        if os.geteuid() == 0:
+            assert all(parent.stat().st_mode & stat.S_IXOTH for parent in data.parents)
+        else:
+            assert data.parents[1].stat().st_mode & 0o777 == 0o700
+
+    single_case.run(body)
+
+
+def test_a_variable_chooses_the_parent_of_all_private_directories(single_case, monkeypatch):
+    async def body(testbed) -> None:
+        node = testbed.node("n1")
+        assert (
+            Path(node.control_path).parents[1] == Path(node.data_dir).parents[2] == Path(parent)
+        )
+
+    with tempfile.TemporaryDirectory(dir="/tmp") as parent:
+        monkeypatch.setenv(PRIVATE_DIRECTORY, parent)
+        single_case.run(body)
+    for unusable in ("relative", "/long" * 20, parent):
+        monkeypatch.setenv(PRIVATE_DIRECTORY, unusable)
+        with pytest.raises(HostError, match=PRIVATE_DIRECTORY):
+            single_case.run(body)
+
+
+@pytest.mark.usefixtures("data_file_system")
 def test_data_can_be_kept(single_case) -> None:
     single_case.options["keep-data"] = True
 

@@ -13,6 +13,7 @@ from splitbrain.contracts.testbed import Program, Testbed
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.substrates.heal import heal
 from splitbrain.substrates.lossy_disk.client import why_impossible
+from splitbrain.substrates.tools.private import private_path
 from tests.substrates.driven import Driven
 from tests.substrates.local.test_bare_programs import make_nemesis
 
@@ -122,13 +123,12 @@ def test_heal_unmounts_the_disks_of_a_killed_run(tmp_path) -> None:
     driven = Driven(tmp_path / "run", "wait", "power")
     try:
         driven.wait_ready()
-        data = driven.run / "data" / "n1"
+        data = Path(private_path("data", driven.label, holds_data=True), "data", "n1")
         assert os.path.ismount(data)
         driven.kill()
         report = heal(driven.state)
         assert report.left == ()
         assert report.healed == (driven.label,)
-        assert not os.path.ismount(data)
-        assert list(data.iterdir()) == []
+        assert not data.parents[1].exists()
     finally:
         driven.clean_up()

@@ -2,8 +2,8 @@
 
 ::
 
-    <run>/data/n1          the mount, where the program sees its files
-    <run>/data/n1.synced   the backing directory, which holds what a power loss would leave
+    data/n1          the mount, where the program sees its files
+    data/n1.synced   the backing directory, which holds what a power loss would leave
 
 A lossy disk can discard unsynced data, delay or fail syncs, and report that it is full. It is
 mounted only if the run uses such faults, and only for programs that cannot simulate them through a

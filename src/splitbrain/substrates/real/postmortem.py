@@ -51,7 +51,7 @@ class NodeFiles:
         self.fetched: dict[str, Mapping[str, str]] = {}
 
     def archive(self, node: str) -> str:
-        """Return the path at which data from a container or a host waits for the verdict."""
+        """Return the path at which data that had to be packed early waits for the verdict."""
         return f"{self._directory}/data/{node}.tar.gz"
 
     def save(self, run: Path, programs: Mapping[str, Sequence[Program]]) -> None:
@@ -104,10 +104,14 @@ class NodeFiles:
             with contextlib.suppress(FileNotFoundError):  # ``fetched`` has the reason
                 shutil.move(self.archive(node), path)
             return self.fetched[node]
-        data = f"{self._directory}/data/{node}"
-        if os.path.lexists(synced_directory(data)):  # a lossy disk has been unmounted
-            data = synced_directory(data)
-        return pack_directory(data, self._directory, str(path), self.limit_bytes)
+        return pack_data(f"{self._directory}/data/{node}", str(path), self.limit_bytes)
+
+
+def pack_data(data: str, archive: str, limit_bytes: int) -> Mapping[str, str]:
+    """Pack a stopped node's directory ``data/NODE``, and return what was omitted."""
+    if os.path.lexists(synced_directory(data)):  # a lossy disk has been unmounted
+        data = synced_directory(data)
+    return pack_directory(data, str(Path(data).parents[1]), archive, limit_bytes)
 
 
 def _secrets(programs: Sequence[Program]) -> Iterator[bytes]:

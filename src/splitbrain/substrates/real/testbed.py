@@ -4,12 +4,13 @@
 
     <run>/logs/n1.log      n1's standard output and error (the proxies also log to logs/)
     <run>/logs/n1.times    when each part of that log arrived
-    <run>/data/n1/         n1's data, removed after the run unless ``keep-data`` is set
     <run>/config/n1/       the program's configuration files
     <run>/events/n1.jsonl  events reported by n1
     <sockets>/n1           n1's control socket, in a private directory with a short path
+    <private>/data/n1/     n1's data, in a private directory outside the user's project
 
-With a ``Postmortem``, the data stays until the verdict is known, so that a failed run can keep it.
+After the nodes have stopped, their data moves to ``<run>/data`` if ``keep-data`` is set. With a
+``Postmortem``, it also waits there for the verdict, so that a failed run can keep it.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ import functools
 import logging
 import os
 import socket
+import subprocess
 import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
@@ -41,7 +43,7 @@ from splitbrain.contracts.substrate_capabilities import (
     RunsProcesses,
     Settles,
 )
-from splitbrain.contracts.testbed import FindsUnixLinks, Links, Net, NodeCrash, RunInfo
+from splitbrain.contracts.testbed import FindsUnixLinks, Links, Net, NodeCrash, Program, RunInfo
 from splitbrain.env import Caller
 from splitbrain.env.nesting import decode_json
 from splitbrain.env.platforms import platform_problem
@@ -59,7 +61,7 @@ from splitbrain.substrates.real.own_addresses import (
     find_process_connections,
     find_unix_connections,
 )
-from splitbrain.substrates.real.postmortem import NodeFiles
+from splitbrain.substrates.real.postmortem import NodeFiles, pack_data
 from splitbrain.substrates.sockets.unix_links import UnixLink, UnixLinks
 from splitbrain.substrates.tools.data_archive import REST
 from splitbrain.substrates.tools.private import make_private, private_path, remove_private
@@ -179,7 +181,11 @@ def _bind(port: int) -> socket.socket:
 
 
 class RunFiles:
-    """The files of one run. Directories outside the run directory are recorded in the journal."""
+    """The files of one run. Directories outside the run directory are recorded in the journal.
+
+    Attributes:
+        data_root: the directory that contains the data directory of each node.
+    """
 
     def __init__(self, run: RunInfo) -> None:
         self._run = run
@@ -188,25 +194,37 @@ class RunFiles:
         self.directory = (
             os.path.abspath(run.directory) if run.directory else self.create_private("run")
         )
+        self._kept_data = f"{self.directory}/data"
+        self.data_root = self._kept_data
         try:
+            if not run.has_persistent_data:
+                self._create_data_root()
             for kind in ("logs", "events"):
                 os.makedirs(f"{self.directory}/{kind}", exist_ok=True)
             for node in run.spec.nodes:
-                for kind in ("data", "config"):
-                    os.makedirs(f"{self.directory}/{kind}/{node}", exist_ok=True)
+                for directory in (self.data(node), self.config(node)):
+                    os.makedirs(directory, exist_ok=True)
         except OSError as error:
-            self.remove(keep_data=True)
+            self._remove_private()
             raise HostError(
                 f"cannot create {error.filename}: {error.strerror}. Choose another directory "
                 "with --results-dir"
             ) from error
+
+    def _create_data_root(self) -> None:
+        private = self.create_private("data", holds_data=True)
+        self.data_root = f"{private}/data"
+        os.mkdir(self.data_root)
+        if os.geteuid() == 0:  # a server may switch to another user, which must reach its data
+            for directory in (private, self.data_root):
+                os.chmod(directory, 0o711)  # noqa: S103
 
     def log(self, name: str) -> str:
         """Return the log path for a node or a helper process, such as the proxies."""
         return f"{self.directory}/logs/{name}.log"
 
     def data(self, node: str) -> str:
-        return f"{self.directory}/data/{node}"
+        return f"{self.data_root}/{node}"
 
     def config(self, node: str) -> str:
         return f"{self.directory}/config/{node}"
@@ -233,31 +251,56 @@ class RunFiles:
             control_file=self.control(node),
         )
 
+    def move_data(self) -> bool:
+        """Move the data of stopped nodes to the run directory. Return False if that needs a copy."""
+        try:
+            os.rename(self.data_root, self._kept_data)
+        except OSError:
+            return False
+        return True
+
+    def _copy_data(self) -> None:
+        """Use ``cp``, because ``shutil`` fills sparse files, drops owners and fails on sockets."""
+        command = ["cp", "-a", self.data_root, self.directory]
+        result = subprocess.run(command, capture_output=True, text=True, errors="replace")
+        if result.returncode:
+            reason = result.stderr.partition("\n")[0]
+            raise HostError(f"cannot keep the nodes' data in {self._kept_data}: {reason}")
+
     def remove_data(self) -> None:
-        remove_directory(f"{self.directory}/data", ignore_errors=True)
+        """Remove the data that has waited for the verdict in the run directory."""
+        remove_directory(self._kept_data, ignore_errors=True)
 
     def remove(self, *, keep_data: bool) -> None:
-        """Remove the run's private directories and, unless ``keep_data`` is set, the nodes' data."""
-        if not keep_data:
-            self.remove_data()
+        """Remove the private directories. With ``keep_data``, the run directory gets the data."""
+        try:
+            if keep_data and not self.move_data():
+                self._copy_data()
+        finally:
+            self._remove_private()
+
+    def _remove_private(self) -> None:
+        """A program can leave what cannot be removed. That must not cost the run its verdict."""
         while self._created:
             act, path = self._created.pop()
-            if not remove_private(path, self._run.label):
-                raise HostError(
-                    f"{path} was not removed, because it contains a mount point or this run "
-                    "did not create it. Inspect it, and remove it manually"
+            if remove_private(path, self._run.label):
+                self._run.journal.undone(act)
+            else:
+                _logger.warning(
+                    "splitbrain: warning: %s was not removed, because it contains a mount point "
+                    "or another user's files. Inspect it, and remove it manually",
+                    path,
                 )
-            self._run.journal.undone(act)
 
-    def create_private(self, purpose: str) -> str:
+    def create_private(self, purpose: str, *, holds_data: bool = False) -> str:
         """Create a temporary directory outside the run directory, which ``remove`` deletes."""
-        path = private_path(purpose, self._run.label)
+        path = private_path(purpose, self._run.label, holds_data=holds_data)
         act = self._run.intend("make-directory", path, undo="remove-directory")
         try:
             make_private(path, self._run.label)
         except HostError:
             self._run.journal.undone(act)
-            self.remove(keep_data=True)
+            self._remove_private()
             raise
         self._created.append((act, path))
         self._run.journal.done(act)
@@ -553,7 +596,7 @@ class RealTestbed(
         await gather_all(unmount(node.host) for node in self.nodes.values())
 
     async def _fetch_failed_data(self, packers: Mapping[str, Packer]) -> None:
-        """Pack the data of nodes in containers or on other hosts, unless the run is valid."""
+        """Pack data that cannot wait for the verdict, unless the run appears to be valid."""
         files, postmortem = self._node_files, self.run.postmortem
         if self._keep_data or postmortem is None or not (packers and files.limit_bytes):
             return
@@ -566,6 +609,7 @@ class RealTestbed(
 
         async def fetch(node: str) -> None:
             try:
+                os.makedirs(os.path.dirname(files.archive(node)), exist_ok=True)
                 files.fetched[node] = await packers[node](
                     files.archive(node), files.limit_bytes
                 )
@@ -594,17 +638,34 @@ class RealTestbed(
     async def _remove_files(self) -> None:
         if self.run.postmortem is not None:
             self.run.postmortem.finish = self._finish_postmortem
-        self.files.remove(keep_data=self._keep_data or self.run.postmortem is not None)
+        try:
+            may_need_data = self._node_files.limit_bytes and not self._keep_data
+            if may_need_data and not self.files.move_data():
+                await self._fetch_failed_data(
+                    {
+                        node: functools.partial(self._pack_data, node)
+                        for node in self._own_programs()
+                        if node not in self._node_files.fetched
+                    }
+                )
+        finally:
+            self.files.remove(keep_data=self._keep_data)
 
-    def _finish_postmortem(self, failed_run: Path | None) -> None:
-        programs = {
+    async def _pack_data(self, node: str, path: str, limit_bytes: int) -> Mapping[str, str]:
+        return await asyncio.to_thread(pack_data, self.files.data(node), path, limit_bytes)
+
+    def _own_programs(self) -> Mapping[str, Sequence[Program]]:
+        """Return the programs that each node has run, if splitbrain has started it."""
+        return {
             name: node.programs
             for name, node in self.nodes.items()
             if node.programs and not node.host.is_borrowed
         }
+
+    def _finish_postmortem(self, failed_run: Path | None) -> None:
         try:
             if failed_run is not None:
-                self._node_files.save(failed_run, programs)
+                self._node_files.save(failed_run, self._own_programs())
         except (OSError, HostError) as error:  # the verdict must still be reported
             _logger.warning("splitbrain: warning: cannot keep the nodes' files: %s", error)
         finally:

@@ -1,7 +1,8 @@
 """Private directories within a shared directory such as ``/tmp``, and their safe removal.
 
-Control sockets need short paths, so they cannot be in the run directory. Their directory has mode
-0700, a name derived from the run's label, and a file that contains the label.
+Control sockets need short paths, so they cannot be in the run directory. The nodes' data cannot be
+there either, because a tool such as git would find the user's repository above it. A private
+directory has a name derived from the run's label, and a file that contains the label.
 :func:`remove_private` removes a directory only if the current user owns it and the label matches.
 It also removes an empty directory, because splitbrain may have died before writing the label file.
 
@@ -27,17 +28,49 @@ from splitbrain.errors import HostError
 LABEL_FILE = ".splitbrain-run"
 """The name of the file that holds the label."""
 
+PRIVATE_DIRECTORY = "SPLITBRAIN_PRIVATE_DIRECTORY"
+"""If this environment variable is set, it names the parent of all private directories."""
+
+_DATA_PARENTS = ("/var/tmp", "/tmp")  # noqa: S108 - only parents of private directories
+"""``TMPDIR`` may be inside the user's project, and ``XDG_RUNTIME_DIR`` is a small tmpfs."""
+
 _PARENT_BYTES_MAX = 60
 """The maximum length of the parent directory's path. Socket paths are limited to about 100 bytes."""
 
 
-def private_path(purpose: str, label: str) -> str:
+def private_path(purpose: str, label: str, *, holds_data: bool = False) -> str:
     """Return the path of the run's directory for ``purpose``, which is stable on one machine."""
     name = hashlib.sha256(f"{purpose}\0{label}".encode()).hexdigest()[:16]
-    return str(Path(_parent()) / f"splitbrain-{name}")
+    parent = data_parent() if holds_data else _socket_parent()
+    return str(Path(parent) / f"splitbrain-{name}")
 
 
-def _parent() -> str:
+def data_parent() -> str:
+    """Return the parent of directories that hold nodes' data. It is outside the user's project."""
+    if chosen := _chosen_parent():
+        return chosen
+    for directory in _DATA_PARENTS:
+        if os.access(directory, os.W_OK | os.X_OK):
+            return directory
+    raise HostError(
+        f"cannot store the nodes' data, because neither {' nor '.join(_DATA_PARENTS)} is "
+        f"writable. Set {PRIVATE_DIRECTORY} to a directory outside your project"
+    )
+
+
+def _chosen_parent() -> str:
+    value = os.environ.get(PRIVATE_DIRECTORY, "")
+    if value and not (os.path.isabs(value) and len(os.fsencode(value)) <= _PARENT_BYTES_MAX):
+        raise HostError(
+            f"cannot use {PRIVATE_DIRECTORY}={value} for Unix sockets. Set it to an absolute "
+            f"path of at most {_PARENT_BYTES_MAX} bytes"
+        )
+    return value
+
+
+def _socket_parent() -> str:
+    if chosen := _chosen_parent():
+        return chosen
     runtime = os.environ.get("XDG_RUNTIME_DIR", "")
     for directory in (runtime, tempfile.gettempdir(), "/tmp"):  # noqa: S108 - mode 0700
         if (
@@ -63,8 +96,8 @@ def make_private(path: str, label: str) -> None:
         (Path(path) / LABEL_FILE).write_text(label, encoding="utf-8")
     except OSError as error:
         raise HostError(
-            f"cannot create the directory {path}: {error.strerror}. Set TMPDIR to a writable "
-            "directory"
+            f"cannot create the directory {path}: {error.strerror}. Set {PRIVATE_DIRECTORY} "
+            "to a writable directory"
         ) from error
 
 

@@ -204,7 +204,7 @@ class _Service:
             )
         await gather_all(node.stop() for node in self._nodes)
         try:
-            return await asyncio.to_thread(self._copy_out, f"{files.directory}/data")
+            return await asyncio.to_thread(self._copy_out, files.data_root)
         finally:
             await self.start()
 
@@ -253,7 +253,7 @@ async def _passes(probe: _Probe) -> bool:
 
 
 def clear_directory(path: str) -> None:
-    """Empty a node's data directory, which is ``data/NODE`` in the directory of its run.
+    """Empty a node's data directory, which is ``data/NODE`` in a private directory.
 
     Raises:
         HostError: something remains, such as a mount point, or the directory has become a link.

@@ -30,7 +30,7 @@ class ActionData:
     links: Final = {_LINK: (CLIENT, FILES)}
 
     def __init__(self, files: RunFiles) -> None:
-        self.directory = f"{files.create_private('action')}/data/{CLIENT}"
+        self.directory = files.data(CLIENT)
         self._socket = f"{files.control(CLIENT)}.f"
 
     async def open(self, proxies: Proxies, shared: Iterable[str]) -> Mapping[str, object]:

@@ -453,7 +453,7 @@ class StackApplication:
         self.has_snapshot = True
 
     async def _save_files(self, node: Node) -> _Restorer:
-        parent = f"{self._bed.files.directory}/data"
+        parent = self._bed.files.data_root
         try:
             restore = await asyncio.to_thread(save_directory, node.data_dir, parent)
         except OSError as error:

@@ -36,6 +36,7 @@ from splitbrain.substrates.sim.python.preloads import imports_of_run
 from splitbrain.substrates.sim.python.process import Image, require_support
 from splitbrain.substrates.sim.python.tcp import Network
 from splitbrain.substrates.sim.testbed import SimTestbed
+from splitbrain.substrates.tools.private import data_parent
 
 _SUBNET: Final = "192.0.2"
 """Reserved for documentation, so no real machine has one of these addresses."""
@@ -86,7 +87,7 @@ class PythonTestbed(SimTestbed, CountsPackets, ObservesPrograms, Settles, Tracks
         self._is_aborted = False
         self._client_machines: list[Machine] = []
         self._network = Network(loop, self.net, self._random)
-        parent = _MEMORY_DIRECTORY if os.access(_MEMORY_DIRECTORY, os.W_OK) else None
+        parent = _MEMORY_DIRECTORY if os.access(_MEMORY_DIRECTORY, os.W_OK) else data_parent()
         self._directory = Path(tempfile.mkdtemp(prefix="splitbrain-sim-", dir=parent))
         coverage = Coverage()
         context = Context(

@@ -10,7 +10,8 @@ and the next ``up`` in that directory reuses it::
 
     DIR/up.json          the mode, stores and members, which must match the next time
     DIR/lock             locked while the directory is in use
-    DIR/data  DIR/logs   see ``substrates.real.testbed``
+    DIR/data/n1          n1's data, which stays here so that it survives a kill of the command
+    DIR/logs             see ``substrates.real.testbed``
 """
 
 from __future__ import annotations
@@ -239,7 +240,7 @@ def bring_up(
             "the command 'splitbrain up' runs only local processes, so it does not support "
             f"--on {on}. Remove --on."
         )
-    options = LocalOptions.named(proxies=False, keep_data=directory is not None)
+    options = LocalOptions.named(proxies=False)
     if port_base:
         options |= LocalOptions.named(port_base=port_base)
     with Signals(own_process=True) as signals, contextlib.suppress(KeyboardInterrupt):
@@ -254,6 +255,7 @@ def bring_up(
                 random=Random(seed),
                 journal=journal,
                 events=lambda _: None,
+                has_persistent_data=True,
             )
 
             async def serve(stop: asyncio.Event) -> None:
@@ -299,7 +301,7 @@ def _open_directory(
 @contextlib.contextmanager
 def _temporary_directory(label: str) -> Iterator[str]:
     heal()
-    path = private_path("up", label)
+    path = private_path("up", label, holds_data=True)
     make_private(path, label)
     yield path
 
