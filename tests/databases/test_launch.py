@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
@@ -10,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from splitbrain.env import launchers
 from splitbrain.substrates.tools.procfs import find_program
 
 pytestmark = pytest.mark.processes
@@ -75,3 +77,68 @@ def test_clock_of_another_user_requires_a_capability(system, code):
     result = subprocess.run(argv, capture_output=True, text=True)
     assert result.returncode == code, result.stderr
     assert ("CAP_SYS_PTRACE" in result.stderr) == bool(code)
+
+
+BROKEN_LAUNCHER = """
+import msgspec
+from splitbrain.runner.catalog import builtin
+
+SYSTEM, DAMAGE = {system!r}, {damage!r}
+Bundled = type(builtin().systems[SYSTEM]())
+
+class Own(Bundled):
+    def program(self, spec, node, links):
+        program = super().program(spec, node, links)
+        script = f'cd "$0"; if [ -d database ]; then {{DAMAGE}}; fi; exec "$@"'
+        argv = ("sh", "-c", script, node.data_dir, *program.argv)
+        return msgspec.structs.replace(program, argv=argv)
+
+SYSTEMS = {{"own": Own}}
+"""
+
+
+@pytest.mark.deep_except("postgres-launcher")
+@pytest.mark.parametrize(
+    ("system", "damage", "expected"),
+    [
+        ("postgres", "unset SPLITBRAIN_POSTGRES_PASSWORD", ("unknown", "launcher-failed")),
+        ("postgres", "rm -f database/global/pg_control", ("invalid", None)),
+        ("mariadb", "rm -rf tmp; touch tmp", ("unknown", "launcher-failed")),
+    ],
+    ids=["postgres-launcher", "postgres-server", "mariadb-launcher"],
+)
+def test_a_failure_of_the_launcher_is_no_finding(system, damage, expected, tool):
+    (tool.directory / "own.py").write_text(BROKEN_LAUNCHER.format(system=system, damage=damage))
+    kill = {"time_ns": 300_000_000, "f": "start-kill", "targets": ["n1"], "id": "kill-1"}
+    (tool.directory / "faults.jsonl").write_text(json.dumps(kill))
+    flags = (
+        "--system",
+        "own",
+        "--load",
+        "own.py",
+        "--faults",
+        "faults.jsonl",
+        *SHORT,
+        "--json",
+    )
+    result = tool.call("run", "register", *flags, "-o", "recovery-seconds=1")
+    if "not installed" in result.stderr:
+        pytest.skip(result.stderr)
+    row = json.loads(result.stdout)
+    assert (row["verdict"], row.get("reason")) == expected, result.stderr
+
+
+def test_anomalies_are_no_findings_in_a_run_whose_launcher_failed(invoke):
+    flags = ("--on", "sim", "--bug", "ack-on-append", "--nemesis", "partition", "--seed", 1)
+    assert invoke("run", "register", *flags, "--time-limit", 20).exit_code == 1
+    history = Path("store/latest/history.jsonl")
+    *ops, end = map(json.loads, history.read_text().splitlines())
+    value = {"reason": "exit code 1", "log": [f"{launchers.FAILED}LookupError: ascii"]}
+    ops += [
+        {**end, "f": "node-crash", "node": "n1", "value": value},
+        {**end, "index": len(ops) + 1},
+    ]
+    history.write_text("".join(f"{json.dumps(op)}\n" for op in ops))
+    result = invoke("check", "store/latest")
+    assert result.exit_code == 3, result.output
+    assert "LookupError: ascii" in result.output

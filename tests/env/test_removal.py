@@ -55,6 +55,16 @@ def in_own_namespace(script, directory):
     )
 
 
+def test_removal_works_after_pythons_library_has_become_unreadable(tmp_path):
+    (tmp_path / "data/n1").mkdir(parents=True)
+    for number in range(100):
+        (tmp_path / f"data/n1/{number}").touch()
+    script = "import removal, sys; sys.meta_path.clear(); removal.remove_directory(sys.argv[1])"
+    shutil.copy(removal.__file__, tmp_path)
+    subprocess.run([sys.executable, "-S", "-c", script, "data"], cwd=tmp_path, check=True)
+    assert not (tmp_path / "data").exists()
+
+
 @pytest.mark.parametrize("seed", range(5))
 def test_a_tree_is_removed_without_the_targets_of_its_links(tmp_path, mine, seed):
     draw = random.Random(seed)

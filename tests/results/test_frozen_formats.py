@@ -7,6 +7,7 @@ from splitbrain.checkers.runs.lost_data import discarded_in, discarded_text
 from splitbrain.checkers.runs.node_crash import SUPERVISED_EXIT, lines_since_start, start_line
 from splitbrain.checkers.runs.outside_files import EMPTY_DISK
 from splitbrain.checkers.runs.plays import with_particulars, without_particulars
+from splitbrain.env import launchers
 from splitbrain.errors import NodeFailed
 from splitbrain.harness.workers import one_line
 from splitbrain.results.bands import failed_node
@@ -17,6 +18,7 @@ from splitbrain.results.verdict_layout import Entry
 from splitbrain.results.verdict_text.lines import VerdictText
 from splitbrain.substrates.kubernetes.exits import describe_code
 from splitbrain.substrates.tools.child import describe_exit
+from splitbrain.systems.maelstrom import relay
 
 
 def test_the_discarded_data_is_found_in_a_proof():
@@ -31,6 +33,7 @@ def test_the_markers_in_stored_histories_keep_their_text():
     assert POD_GONE == "the old pod is gone"
     assert NODE_EXITED == "the node exited"
     assert SUPERVISED_EXIT == "-- restarting after exit status"
+    assert launchers.FAILED == relay.FAILED == "-- splitbrain's launcher failed: "
 
 
 def test_the_node_that_did_not_restart_is_found_in_the_error_of_a_fault():

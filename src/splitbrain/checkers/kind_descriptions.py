@@ -811,6 +811,10 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
         "a checker crashed",
         "fix the checker, or report the bug if the checker is bundled; `--json` prints the traceback",
     ),
+    "launcher-failed": UnknownReason(
+        "splitbrain's own code failed on a node, and stopped it",
+        "read the node's log, and report a bug in splitbrain unless the machine caused the error",
+    ),
     "broken-contract": UnknownReason(
         "a checker returned a malformed result",
         "fix the checker so that it returns a well-formed `Result`",

@@ -12,6 +12,8 @@ kernel's mount IDs. A link is removed as a link, and a mount point is left as it
 
 It is also copied to other machines, so it must use only the standard library of Python 3.9. There,
 the command ``python3 removal.py VERB DIRECTORY`` can ``remove``, ``empty`` or ``list`` a directory.
+Removal must not import a module or a codec, because the caller may have switched to a user who cannot
+read Python's library.
 """
 
 from __future__ import annotations
@@ -289,8 +291,8 @@ def _has_proc() -> bool:
 def _mount_of(descriptor: int) -> str:
     """Return the ID of the mount. Without /proc, as on macOS, return the device instead."""
     if _has_proc():
-        with open(f"/proc/self/fdinfo/{descriptor}", encoding="ascii") as lines:
-            for line in lines:
+        with open(f"/proc/self/fdinfo/{descriptor}", "rb") as lines:
+            for line in map(os.fsdecode, lines):
                 if line.startswith("mnt_id:"):
                     return line.split()[1]
     return f"device {os.fstat(descriptor).st_dev}"
@@ -299,8 +301,8 @@ def _mount_of(descriptor: int) -> str:
 def _is_own_mount(mount: str) -> bool:
     if not _has_proc():
         return False
-    with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as lines:
-        for line in lines:
+    with open("/proc/self/mountinfo", "rb") as lines:
+        for line in map(os.fsdecode, lines):
             fields = line.split(" ")
             if fields[0] == mount:
                 return fields[fields.index("-") + 2] == OWN_MOUNT_SOURCE

@@ -12,6 +12,8 @@ data may exit with any message.
 A node that was removed from the cluster may also exit.  The fault that removed it lists the
 incarnations whose exits it expects.
 
+If splitbrain's own launcher has logged that it failed, an unexpected exit makes the verdict unknown.
+
 A power loss does not excuse an exit.  A node that exits on every restart after a power loss, and
 never serves another operation, has lost everything that it acknowledged.  This is reported as a
 single anomaly, with the log line that gives the reason.
@@ -34,10 +36,11 @@ from msgspec.structs import replace
 from splitbrain.checkers.bands import Band, fault_bands, value_of
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.kinds import NODE_CRASH
-from splitbrain.checkers.result_text import step
-from splitbrain.checkers.statement import ROUTINE
+from splitbrain.checkers.result_text import step, unknown
+from splitbrain.checkers.statement import ROUTINE, Statement
 from splitbrain.checkers.time_text import MILLISECONDS, when
 from splitbrain.checkers.verdict import INVALID, VALID, Anomaly, Result, Step
+from splitbrain.env import launchers
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 
@@ -51,6 +54,7 @@ _DAMAGING_FAULTS = frozenset({"bit-flip", "truncate", "stale-block"})
 
 _EXCUSING_FAULTS = _DAMAGING_FAULTS | DISK_ERROR_TEXTS.keys()
 
+LAUNCHER_FAILED = "launcher-failed"
 NODE_PANIC = "node-panic"
 SUPERVISED_EXIT = "-- restarting after exit status"
 """Starts the log line for an exit of a service with ``restart=True``."""
@@ -102,6 +106,8 @@ class NodeCrashChecker:
         ends = [op for op in history if op.process == NEMESIS and op.f == NODE_CRASH]
         bands = [band for band in fault_bands(history) if band.fault in _EXCUSING_FAULTS]
         crashes = [op for op in ends if not any(_excuses(band, op) for band in bands)]
+        if failure := next(_launcher_failures(crashes), None):
+            return unknown(LAUNCHER_FAILED, failure)
         expected_counts = _by_node([op for op in ends if op not in crashes])
         stats: dict[str, Any] = {"foreseen": expected_counts} if expected_counts else {}
         summary = "no node crashed unexpectedly"
@@ -148,6 +154,17 @@ def has_decisive_crash(events: Sequence[Op]) -> bool:
         )
         for op in history
     )
+
+
+def _launcher_failures(crashes: Sequence[Op]) -> Iterator[Statement]:
+    for op in crashes:
+        log = [str(line) for line in value_of(op).get("log") or ()]
+        for line in lines_since_start(log):
+            if error := line.partition(launchers.FAILED)[2]:
+                yield Statement(
+                    headline=f"splitbrain's launcher failed on {op.node} at {when(op)}",
+                    details=(error[:_LINE_MAX],),
+                )
 
 
 def _by_node(ends: Sequence[Op]) -> dict[str, int]:

@@ -37,7 +37,7 @@ from splitbrain.checkers.runs.invariants import (
     unread_assertions,
 )
 from splitbrain.checkers.runs.lost_table import LOST_TABLE, LostTableChecker, misses_table
-from splitbrain.checkers.runs.node_crash import NodeCrashChecker
+from splitbrain.checkers.runs.node_crash import LAUNCHER_FAILED, NodeCrashChecker
 from splitbrain.checkers.runs.pod_notes import EVENT_COUNTS
 from splitbrain.checkers.runs.replica_comparison import (
     REPLICA_COMPARISON,
@@ -245,6 +245,13 @@ def evaluate_run(
         )
     composed = compose(checkers, last=("availability", "unhandled", "stats"))
     result = _check_within(budget, composed, history, checker_options)
+    crashes = result.checkers.get("node-crash")
+    if crashes is not None and crashes.reason == LAUNCHER_FAILED:
+        # The failure was no fault of the test, and may have caused any of the anomalies.
+        others = {
+            name: part for name, part in result.checkers.items() if part.verdict != INVALID
+        }
+        return msgspec.structs.replace(crashes, checkers=others)
     result = with_lost_appends(result, parts, history)
     verdicts = {name: part.verdict for name, part in result.checkers.items()}
     is_contradictory = (

@@ -48,6 +48,8 @@ from typing import Any, NoReturn
 
 BROKEN = 65
 """The exit status if the program violated the protocol."""
+FAILED = "-- splitbrain's launcher failed: "
+"""A copy of ``splitbrain.env.launchers.FAILED``, which is not on the node."""
 SERVICES = {
     **dict.fromkeys(("lin-kv", "seq-kv", "lww-kv"), ("read", "write", "cas")),
     "lin-tso": ("ts",),
@@ -375,9 +377,14 @@ class Relay:
 
 def _exit_on_error(task: asyncio.Task[None]) -> None:
     """Exit after an internal error, which would otherwise look like a bug in the program."""
-    if not task.cancelled() and task.exception() is not None:
-        traceback.print_exception(task.exception())
-        os._exit(1)
+    if not task.cancelled() and (error := task.exception()) is not None:
+        _fail(error)
+
+
+def _fail(error: BaseException) -> NoReturn:
+    traceback.print_exception(type(error), error, error.__traceback__)
+    _log(f"{FAILED}{error!r}")
+    os._exit(1)
 
 
 def _latency(settings: Json) -> Callable[[], float]:
@@ -417,6 +424,7 @@ def accompany(input_fd: int, output_fd: int, settings_path: str) -> None:
 
 
 def main() -> NoReturn:
+    sys.excepthook = lambda _kind, error, _traceback: _fail(error)
     with open(sys.argv[1], encoding="utf-8") as file:
         settings = json.load(file)
     os.environ.pop("SPLITBRAIN_LAUNCHER", None)
@@ -425,7 +433,7 @@ def main() -> NoReturn:
         status = asyncio.run(Relay(settings).run())
     except OSError as error:
         program = " ".join(settings["program"])
-        _log(f"cannot run {program!r}: {error.strerror or error}")
+        _log(f"{FAILED}cannot run {program!r}: {error.strerror or error}")
         status = 1
     os._exit(status)
 

@@ -11,11 +11,14 @@ import hashlib
 from collections.abc import Sequence
 from typing import Final
 
+from splitbrain.env.launchers import SHELL_TRAP
+
 USER: Final = "splitbrain"
 
 JOIN: Final = "join"
 
-_ENTER: Final = """\
+_ENTER: Final = f"""\
+{SHELL_TRAP}
 set -e
 directory=$1
 shift
@@ -34,6 +37,7 @@ _LOG_SIZE: Final = "--innodb-log-file-size=16M"
 """The default of 96M is slow to write for each node."""
 
 _PREPARE: Final = f"""\
+{SHELL_TRAP}
 set -e
 first=$1
 shift
@@ -72,7 +76,8 @@ exec $as_user "$@"
 """
 """Initializes ``new`` if there is no database, and then runs a command as the server's user."""
 
-_SERVE: Final = """\
+_SERVE: Final = f"""\
+{SHELL_TRAP}
 set -e
 user=$1
 first=$2
@@ -84,23 +89,24 @@ export RES_OPTIONS="timeout:1 attempts:1"
 set -- --no-defaults --datadir="$PWD/database" --socket=server.sock --skip-name-resolve $log "$@"
 if [ -s database/grastate.dat ]; then
     # After a kill, the node's Galera position must be recovered from the database.
-    mariadbd "$@" --wsrep-recover 2>recover.log || {
+    mariadbd "$@" --wsrep-recover 2>recover.log || {{
+        trap - EXIT
         cat recover.log
         exit 1
-    }
+    }}
     position=$(sed -n 's/.*Recovered position: *//p' recover.log)
     set -- "$@" --wsrep-start-position="$position"
 elif [ "$first" = join ]; then
     mkdir -p database
 elif [ ! -d database ]; then
-    echo "$user" | mariadbd --no-defaults --datadir="$PWD/new" $log --bootstrap >new.log 2>&1 || {
+    echo "$user" | mariadbd --no-defaults --datadir="$PWD/new" $log --bootstrap >new.log 2>&1 || {{
         cat new.log
         exit 1
-    }
+    }}
     mv new database
     sync -f database # otherwise the first restart would be slow
     # The disk that simulates power loss can only sync individual files.
-    if [ "$SPLITBRAIN_POWER" = 1 ]; then find . -exec sync {} +; fi
+    if [ "$SPLITBRAIN_POWER" = 1 ]; then find . -exec sync {{}} +; fi
     set -- "$@" $first
 fi
 exec mariadbd "$@"

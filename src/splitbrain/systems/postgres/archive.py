@@ -9,7 +9,7 @@ from typing import Final
 from zipfile import ZipFile, ZipInfo
 
 _PACKAGE: Final = Path(__file__).parents[2]
-_LAUNCH: Final = ("env/removal.py", "systems/postgres/launch.py")
+_LAUNCH: Final = ("env/launchers.py", "env/removal.py", "systems/postgres/launch.py")
 
 
 @cache

@@ -14,7 +14,8 @@ because only the controller may promote it.
 
 PostgreSQL does not run as root, so this script switches to ``nobody`` if it is started as root.
 That user may not be allowed to enter the parent directories of DATA. Root therefore opens DATA, and
-the child processes use the inherited file descriptor.
+the child processes use the inherited file descriptor. It may not be able to read Python's library
+either, so nothing may be imported after the switch.
 
 ``archive`` packs this file for the node, so it can import only what that archive contains.
 """
@@ -38,6 +39,7 @@ from functools import cache
 from glob import glob
 from typing import Any, NoReturn
 
+from splitbrain.env.launchers import report_failure
 from splitbrain.env.removal import remove_directory
 
 if sys.platform != "win32":  # checking a stored run imports this module on any platform
@@ -81,6 +83,7 @@ class OtherMajor(SystemExit):
 
 
 def main() -> None:
+    sys.excepthook = report_failure
     managed = sys.argv[1] == MANAGED
     data, address, *settings = sys.argv[1 + managed :]
     binaries = find_binaries(several=managed, selected=os.environ.get(_SELECTED))

@@ -8,9 +8,11 @@ from collections.abc import Sequence
 from typing import Final
 
 from splitbrain import Installation, Program, TestSpec
+from splitbrain.env.launchers import SHELL_TRAP
 from splitbrain.systems.mysql.launch import USER
 
 _SERVE: Final = f"""\
+{SHELL_TRAP}
 set -e
 cd "$1"
 shift

@@ -33,8 +33,9 @@ def drop_root(data_dir: str) -> None:
         except OSError as error:
             raise SystemExit(
                 f"Patroni runs as the user nobody, which cannot enter {private[-1]}, and a mount "
-                f"namespace is not available ({error.strerror}). Use --results-dir with a "
-                "directory that all users can enter."
+                f"namespace is not available ({error.strerror}). Put the nodes' data in a "
+                "directory that all users can enter, with SPLITBRAIN_PRIVATE_DIRECTORY or, on SSH "
+                "hosts, the option remote-dir."
             ) from None
     os.setgroups([])
     os.setgid(user.pw_gid)

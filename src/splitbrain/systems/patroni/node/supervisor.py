@@ -21,12 +21,12 @@ import signal
 import socket
 import sys
 import time
-import traceback
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
+from splitbrain.env import launchers
 from splitbrain.systems.patroni.node import relay, setup
 from splitbrain.systems.patroni.node.processes import descendants, live_processes, processes_of
 from splitbrain.systems.postgres import launch
@@ -39,10 +39,13 @@ _POLL_S = 0.1
 _REPEAT_S = 1.0
 """Pauses are repeated this often, because resuming a whole node also resumes its components."""
 _SHUTDOWN_S = 3.5
+_OWN_FAILURE = 70
+"""The exit status of a child that has failed in this package's code, before any exec."""
 _PR_SET_CHILD_SUBREAPER = 36
 
 
 def main() -> None:
+    sys.excepthook = launchers.report_failure
     config_dir, data_dir = sys.argv[2:]
     os.environ.pop("SPLITBRAIN_LAUNCHER", None)
     for name in [name for name in os.environ if name.startswith(("PG", "PATRONI_"))]:
@@ -108,6 +111,8 @@ class Supervisor:
         for name, code in self._reap().items():
             if (name, code) == ("patroni", 1) and not self._is_first_patroni:
                 sys.stderr.write("patroni exited with status 1, and will be restarted\n")
+            elif code == _OWN_FAILURE or name == "relay":
+                raise SystemExit(f"{launchers.FAILED}cannot run {name}")
             elif (name, code) != ("setup", 0):
                 raise SystemExit(f"{name} exited with status {code}")
 
@@ -184,10 +189,10 @@ def _fork(function: Callable[[], None]) -> int:
         os._exit(0)
     except SystemExit as error:
         sys.stderr.write(f"{error}\n")
-    except Exception:  # noqa: BLE001  # the child must not return to the supervisor's code
-        traceback.print_exc()
+    except Exception as error:  # noqa: BLE001  # the child must not return to the supervisor's code
+        launchers.report_failure(type(error), error, error.__traceback__)
     finally:
-        os._exit(1)
+        os._exit(_OWN_FAILURE)
 
 
 def _exit(*_: object) -> NoReturn:
