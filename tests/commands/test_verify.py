@@ -77,6 +77,20 @@ def measure(directory, failed, tried, **fields):
     )
 
 
+def test_impossible_records_are_rejected_with_the_name_of_their_file(invoke, finding):
+    (finding / "loop").symlink_to("loop")
+    rates = [(99, 4), (-1, 4), (-2, -1), (1, 10**18)]
+    edits = [{"rate": {"failed": failed, "tried": tried}} for failed, tried in rates]
+    edits += [{"shrunk": "a\0b"}, {"shrunk": "x" * 5000}, {"original": "loop"}, {"rate": 1}]
+    identity = {"symptoms": subject_of(finding).record.identity.symptoms}
+    contents = [json.dumps([{"identity": identity, **edit}]).encode() for edit in edits]
+    for content in (*contents, b"", b'[{"identity": {"symptoms": ["\xff"]}}]', b"[" * 10_000):
+        (finding / "findings.json").write_bytes(content)
+        result = invoke("verify", "store/latest")
+        assert result.exit_code == 2, content
+        assert "findings.json" in result.output
+
+
 def test_a_verification_before_the_fix_measures_the_rate_for_the_one_after_it(
     invoke, verify, finding
 ):

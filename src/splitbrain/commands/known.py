@@ -45,22 +45,13 @@ def command(finding: str, reason: str, file: Path | None, store: Path) -> None:
     exit with 0 unless they also have a new finding. To stop accepting a finding, delete its entry
     from the file.
     """
-    from splitbrain.results.findings.known import DEFAULT_FILE, append_known, read_known
+    from splitbrain.results.findings.known import DEFAULT_FILE, append_known
 
     entry = _entry_for(finding, store, reason)
     path = file or DEFAULT_FILE
-    entries = read_known(path) if path.exists() else ()
-    listed = {
-        symptom
-        for each in entries
-        if (each.id, each.system) == (entry.id, entry.system)
-        and each.needs in ((), entry.needs)
-        for symptom in each.symptoms
-    }
-    if listed.issuperset(entry.symptoms):
+    if not append_known(path, entry):
         click.echo(f"{entry.id} is already in {path}")
         return
-    append_known(path, entry)
     click.echo(f"added {entry.id} to {path}")
     symptoms = ", ".join(entry.symptoms)
     click.echo(f"note    this also hides any new bug whose only symptoms are {symptoms}")

@@ -2,6 +2,9 @@
 
 import json
 import random
+import resource
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 from msgspec.structs import replace
@@ -13,7 +16,7 @@ from splitbrain.campaigns.hunt.workers.tasks import Report
 from splitbrain.campaigns.shrink.execution import SmallRun
 from splitbrain.checkers.verdict import Anomaly, Result, Step
 from splitbrain.commands.hunt import Screen
-from splitbrain.errors import MalformedFile
+from splitbrain.errors import HostError, MalformedFile
 from splitbrain.results.findings.damage import damages_of
 from splitbrain.results.findings.diagnosis import Diagnosis
 from splitbrain.results.findings.known import KnownFinding, append_known, read_known
@@ -265,6 +268,33 @@ def test_a_file_saved_on_windows_can_be_extended(tmp_path):
     append_known(path, entry)
     assert read_known(path) == (entry,)
     assert "# ours" in path.read_text()
+
+
+def test_concurrent_additions_keep_every_entry_and_the_users_link_and_mode(tmp_path):
+    path, target = tmp_path / "known.toml", tmp_path / "shared.toml"
+    target.touch(0o640)
+    path.symlink_to(target)
+    entries = [KnownFinding(id=f"a{n}", system="etcd", symptoms=("G0",)) for n in range(8)]
+    with ThreadPoolExecutor(8) as pool:
+        added = list(pool.map(partial(append_known, path), entries * 2))
+    assert sorted(read_known(target), key=str) == entries
+    assert added.count(True) == len(entries)
+    assert path.is_symlink()
+    assert target.stat().st_mode & 0o777 == 0o640
+
+
+def test_a_failed_addition_leaves_the_file_unchanged(tmp_path):
+    path = tmp_path / "project/known.toml"
+    path.parent.mkdir()
+    append_known(path, KnownFinding(id="a", system="etcd", symptoms=("G0",)))
+    content, limits = path.read_bytes(), resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (len(content) + 20, limits[1]))
+    try:
+        with pytest.raises(HostError, match=r"cannot write .*known\.toml"):
+            append_known(path, KnownFinding(id="b", system="etcd", symptoms=("G0",)))
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    assert {file: file.read_bytes() for file in path.parent.iterdir()} == {path: content}
 
 
 class Random(Failing):

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
+import errno
 import json
+import os
+import shutil
 import tomllib
 from collections.abc import Collection, Sequence
 from pathlib import Path
@@ -16,6 +20,7 @@ from splitbrain.errors import HostError, MalformedFile
 from splitbrain.history.text import read_text
 from splitbrain.results.findings.diagnosis import could_meet
 from splitbrain.results.findings.identity import Identity
+from splitbrain.results.runs import locked
 
 DEFAULT_FILE: Final = Path("splitbrain-known.toml")
 _TABLE: Final = "finding"
@@ -84,12 +89,56 @@ def read_known(path: Path) -> tuple[KnownFinding, ...]:
     return tuple(entries)
 
 
-def append_known(path: Path, entry: KnownFinding) -> None:
-    """Add an entry to the file, and keep the user's comments.
+def append_known(path: Path, entry: KnownFinding) -> bool:
+    """Add an entry to the file, and keep the user's comments. Return False if it is already there.
 
     Raises:
-        HostError: the file cannot be written.
+        MalformedFile: the file is not a list of findings.
+        HostError: the file cannot be written. It is then unchanged.
     """
+    target = Path(os.path.realpath(path))  # a link must stay a link
+    try:
+        with locked(target.parent):
+            if path.exists() and _is_listed(entry, read_known(path)):
+                return False
+            _replace(target, _text_with(path, entry).encode(errors="replace"))
+    except OSError as error:
+        raise HostError(f"cannot write {path}: {error.strerror}") from error
+    return True
+
+
+def _is_listed(entry: KnownFinding, entries: Sequence[KnownFinding]) -> bool:
+    listed = {
+        symptom
+        for each in entries
+        if (each.id, each.system) == (entry.id, entry.system)
+        and each.needs in ((), entry.needs)
+        for symptom in each.symptoms
+    }
+    return listed.issuperset(entry.symptoms)
+
+
+def _replace(path: Path, content: bytes) -> None:
+    """Replace the user's file atomically and durably, and keep its permissions and its owner."""
+    if path.exists() and not os.access(path, os.W_OK):
+        raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
+    new_file = path.with_name(f".{path.name}.new")
+    new_file.unlink(missing_ok=True)  # a killed command may have left it
+    try:
+        with new_file.open("xb") as file:
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+        if path.exists():
+            shutil.copymode(path, new_file)
+            with contextlib.suppress(PermissionError):
+                os.chown(new_file, path.stat().st_uid, path.stat().st_gid)
+        new_file.replace(path)
+    finally:
+        new_file.unlink(missing_ok=True)
+
+
+def _text_with(path: Path, entry: KnownFinding) -> str:
     text = read_text(path) if path.exists() else _HEADER
     fields = msgspec.structs.asdict(entry)
     rows = [f"{name} = {_toml(value)}" for name, value in fields.items() if value]
@@ -99,10 +148,7 @@ def append_known(path: Path, entry: KnownFinding) -> None:
     except tomllib.TOMLDecodeError as error:  # the file has an inline array
         problem = f"cannot add a finding, unless each one begins with [[{_TABLE}]]"
         raise MalformedFile(path, None, problem) from error
-    try:
-        path.write_bytes(text.encode(errors="replace"))  # in place, which keeps its permissions
-    except OSError as error:
-        raise HostError(f"cannot write {path}: {error.strerror}") from error
+    return text
 
 
 def _toml(value: str | Sequence[str]) -> str:

@@ -17,6 +17,8 @@ from splitbrain.results.json_encoding import encode_json
 from splitbrain.results.runs import locked, write_bytes
 
 FILE: Final = "findings.json"
+_RUNS_MAX: Final = 1_000_000
+"""No verification has this many runs, and computing a confidence from more would take minutes."""
 
 
 class FindingRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -59,14 +61,32 @@ def read_records(directory: Path) -> list[FindingRecord]:
     """
     path = directory / FILE
     try:
-        return decode_record(path.read_bytes(), list[FindingRecord])
+        records = decode_record(path.read_bytes(), list[FindingRecord])
+        for record in records:
+            _validate(record, directory)
     except FileNotFoundError:
         return []
     except OSError as error:
         raise HostError(f"cannot read {path}: {error.strerror}") from error
-    except msgspec.MsgspecError as error:
+    except (msgspec.MsgspecError, ValueError) as error:
         problem = f"not a valid record of findings: {error}. Fix or delete the file"
         raise MalformedFile(path, None, problem) from error
+    return records
+
+
+def _validate(record: FindingRecord, directory: Path) -> None:
+    """Raise ValueError for a value that has the right type, but is impossible."""
+    if not 0 <= record.rate.failed <= record.rate.tried <= _RUNS_MAX:
+        raise ValueError(
+            f"the rate {record.rate} is impossible, expected 0 <= failed <= tried <= {_RUNS_MAX}"
+        )
+    for link in filter(None, (record.shrunk, record.original)):
+        try:
+            os.stat(directory / link)
+        except (FileNotFoundError, NotADirectoryError, PermissionError):
+            pass  # the other run has been pruned or moved
+        except (OSError, ValueError) as error:
+            raise ValueError(f"{link!r} is not the path of a run") from error
 
 
 def record_of(directory: Path, identity: Identity) -> FindingRecord:
