@@ -30,7 +30,12 @@ from splitbrain.substrates.real import node as node_module
 from splitbrain.substrates.real.testbed import RealClocks
 from splitbrain.substrates.tools import procfs
 from splitbrain.substrates.tools.keeper import KEEPER_CGROUP
-from splitbrain.substrates.tools.private import PRIVATE_DIRECTORY, private_path
+from splitbrain.substrates.tools.private import (
+    LABEL_FILE,
+    PRIVATE_DIRECTORY,
+    private_path,
+    remove_private,
+)
 from splitbrain.substrates.tools.process_tree import ProcessTree
 
 pytestmark = pytest.mark.processes
@@ -121,6 +126,20 @@ def test_data_can_be_kept(single_case) -> None:
 
     single_case.run(body)
     assert (single_case.directory / "data" / "n1" / "mark").is_dir()
+
+
+def test_data_that_cannot_be_removed_causes_only_a_warning(single_case, caplog) -> None:
+    private = Path(private_path("data", single_case.label, holds_data=True))
+
+    async def body(testbed) -> None:
+        (private / LABEL_FILE).write_text("another run")
+
+    try:
+        single_case.run(body)
+        assert f"{private} was not removed" in caplog.text
+        assert not Path(private_path("sockets", single_case.label)).exists()
+    finally:
+        remove_private(str(private), "another run")
 
 
 def test_a_run_without_a_directory_keeps_no_files(single_case) -> None:
