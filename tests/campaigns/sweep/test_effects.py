@@ -121,3 +121,10 @@ def test_whole_statement_has_no_values():
     assert statement(start.encode() + values) == f"{start} ? AND b = ? LIMIT ?"
     assert statement(start.encode() + b" '" + b"secret" * 20_000) == f"{start} ? ..."
     assert statement(start.encode() + " '表' AND b = 'secret'".encode("sjis")) == ""
+
+
+@pytest.mark.parametrize(("text", "encoding"), [("表", "sjis"), ("乗", "gbk")])
+def test_a_character_that_ends_like_a_backslash_reveals_no_value(text, encoding):
+    query = f"UPDATE t SET a = '{text}', b = 'secret', c = '{text}'".encode(encoding)
+    [statement] = analyze(query, LexicalRules("mysql", backslashes=True))
+    assert statement.signature == "UPDATE t SET a = ?, b = ?, c = ?"

@@ -5,6 +5,7 @@ This is a lexer rather than a parser, so it masks any statement, even an invalid
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import re
 from collections.abc import Iterator
@@ -102,6 +103,26 @@ def _scan(text: str, dialect: LexicalRules) -> Iterator[tuple[str, str]]:
             yield "executable comment", match[0]
 
 
+def _with_double_bytes_escaped(text: str, dialect: LexicalRules) -> str:
+    """Escape the second bytes that look like backslashes, if the text is valid SJIS or GBK.
+
+    Otherwise, the lexer would miss the end of a string, and take the next string for names.
+    """
+    if not (dialect.backslashes and _AMBIGUOUS_ESCAPE.search(text)):
+        return text
+    for encoding in ("cp932", "gbk"):
+        with contextlib.suppress(UnicodeError):
+            decoded = text.encode(errors="surrogateescape").decode(encoding)
+            characters = (character.encode(encoding) for character in decoded)
+            data = b"".join(each + b"\\" if each[1:] == b"\\" else each for each in characters)
+            escaped = data.decode(errors="surrogateescape")
+            if list(_scan(f"{escaped}\n;", dialect))[-1:] == [
+                ("symbol", ";")
+            ]:  # no open string
+                return escaped
+    return text
+
+
 def _masked(kind: str, text: str) -> str:
     match kind:
         case "word":
@@ -167,7 +188,7 @@ def statements(text: str, dialect: LexicalRules) -> list[Parsed]:
     """Split a text into statements. One that is only an executable comment has no ``tokens``."""
     result = [Parsed()]
     depth = 0  # of the blocks in a routine's body, whose semicolons do not end the statement
-    for kind, source in _scan(text, dialect):
+    for kind, source in _scan(_with_double_bytes_escaped(text, dialect), dialect):
         statement = result[-1]
         if source == ";" and depth <= 0:
             result.append(Parsed())
