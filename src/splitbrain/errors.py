@@ -479,14 +479,16 @@ def _save_traceback(error: BaseException) -> str:
         with contextlib.suppress(OSError):
             traceback.print_exception(error)
         return "see the traceback above"
+    from splitbrain.masking import mask
+
     state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
     log = Path(state, "splitbrain", "errors.log")
     try:
         log.parent.mkdir(parents=True, exist_ok=True)
         is_full = log.exists() and log.stat().st_size > _LOG_BYTES
         with log.open("w" if is_full else "a", encoding="utf-8", errors="replace") as file:
-            file.write(f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ} {sys.argv}\n")
-            traceback.print_exception(error, file=file)
+            file.write(f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ} {mask(sys.argv)}\n")
+            file.writelines(mask(traceback.format_exception(error)))
     except OSError:
         return f"set {TRACEBACK}=1 to see the traceback"
     return f"see the traceback at the end of {log}"

@@ -25,6 +25,7 @@ cd "$1"
 echo "start $SPLITBRAIN_NODE"
 mkdir -p empty log
 echo unsynced > small
+echo "password $DB_PASSWORD" > login
 truncate -s 64M sparse
 head -c 300000 /dev/urandom > large
 ln -sf /etc link
@@ -115,11 +116,12 @@ def test_a_failed_run_keeps_log_times_configuration_and_data(real_case, has_loss
     assert record["commands"][0]["argv"][-1] == "--password=***"
     assert record["commands"][0]["variables"] == ["DB_PASSWORD", "MODE"]
     assert "private mode" not in text
-    assert (kept / "nodes/n1/config/server.conf").read_text() == "password ***\n"
+    assert (kept / "nodes/n1/config/server.conf").read_text() == "password *********\n"
     assert record["large_config"] == ["binary"]
     assert record["omitted"] == {
         "large": "over the size limit",
         "link": "a link or a special file",
+        "login": "it contains a secret",
     }
     archive = kept / "nodes/n1/data.tar.gz"
     assert archive.stat().st_size <= 200_000

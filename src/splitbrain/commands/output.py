@@ -14,6 +14,7 @@ import msgspec
 from splitbrain.checkers.verdict import Result, worst
 from splitbrain.contracts.settings import size_text
 from splitbrain.errors import SplitbrainError, report_unexpected
+from splitbrain.masking import mask
 from splitbrain.results.text import one_line_command, plural, visible
 from splitbrain.results.verdict_layout import Entry, Form, Label
 
@@ -39,7 +40,7 @@ def exit_with(code: int) -> NoReturn:
 def explain(error: BaseException) -> tuple[str, int]:
     """Return the user-facing message for an error, and its exit code."""
     if isinstance(error, SplitbrainError):
-        return error.with_notes, error.exit_code
+        return mask(error.with_notes), error.exit_code
     if isinstance(error, click.UsageError):
         command = error.ctx.command_path if error.ctx is not None else "splitbrain"
         message = " ".join(error.format_message().split()).rstrip(".")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from pathlib import Path
 
 import click
@@ -102,11 +101,12 @@ def command(
 def _replay_attempt(path: Path, store: Path | None, *, verbose: bool, as_json: bool) -> int:
     """Repeat an attempt of a sweep, and return the exit code of its verdict."""
     from splitbrain.campaigns.sweep.replay import repetition_of, run_pytest, run_sweep_command
+    from splitbrain.masking import masked_command
     from splitbrain.results.stored_sweeps import read_sweep
     from splitbrain.runner.checking.evaluation import EXIT_CODES
 
     repetition = repetition_of(path)
-    click.echo(f"repeat  {visible(shlex.join(repetition.words))}", err=as_json)
+    click.echo(f"repeat  {visible(masked_command(repetition.words))}", err=as_json)
     click.echo(f"in      {visible(str(repetition.directory or Path.cwd()))}", err=as_json)
     if not repetition.is_pytest:
         return run_sweep_command(repetition, store, verbose=verbose, as_json=as_json)

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import TextIO
 
 from splitbrain.commands.output import LiveLine
+from splitbrain.masking import mask
 
 
 class SweepDisplay:
@@ -37,12 +38,12 @@ class SweepDisplay:
     def show(self, text: str, time_s: float) -> None:
         with self._lock:
             self._open()
-            self._line.show(self._prefix + text, time_s)
+            self._line.show(mask(self._prefix + text), time_s)
 
     def print(self, lines: Sequence[str]) -> None:
         with self._lock:
             self._open()
-            self._line.print(self._prefix + "\n".join(lines))
+            self._line.print(mask(self._prefix + "\n".join(lines)))
 
     def close(self) -> None:
         self._line.clear()

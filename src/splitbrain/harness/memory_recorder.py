@@ -8,7 +8,7 @@ from typing import Any
 from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import decode_history, encode_op
-from splitbrain.history.op import Op
+from splitbrain.history.op import Op, masked_op
 
 
 class InMemoryRecorder:
@@ -29,7 +29,7 @@ class InMemoryRecorder:
         self._lines: list[bytes] = []
 
     def op(self, op: Op) -> None:
-        self._lines.append(encode_op(op))
+        self._lines.append(encode_op(masked_op(op)))
 
     def fault(self, fault: ScheduledFault) -> None:
         self.faults.append(fault)

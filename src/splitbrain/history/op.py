@@ -16,6 +16,8 @@ from typing import Any, Literal
 
 import msgspec
 
+from splitbrain.masking import mask
+
 OpType = Literal["invoke", "ok", "fail", "info"]
 
 NEMESIS = -1
@@ -54,6 +56,14 @@ class Op(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False
     node: str | None = None
     error: str | None = None
     ext: Mapping[str, Any] | None = None
+
+
+def masked_op(op: Op) -> Op:
+    """Return an event as it is stored. A client's data stays, because the verdict depends on it."""
+    if op.process != NEMESIS and op.error is None:
+        return op
+    value = mask(op.value) if op.process == NEMESIS else op.value
+    return msgspec.structs.replace(op, value=value, error=mask(op.error))
 
 
 _ENCODE = msgspec.json.Encoder().encode

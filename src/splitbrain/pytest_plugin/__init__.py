@@ -549,6 +549,10 @@ def pytest_runtest_makereport(
             verdict = _verdict_text(item, result)
             if verdict not in report.longreprtext:
                 report.sections.append(("splitbrain", verdict))
+    if "splitbrain" in getattr(item, "fixturenames", ()):
+        from splitbrain.pytest_plugin.reports import mask_report
+
+        mask_report(report)
     return report
 
 

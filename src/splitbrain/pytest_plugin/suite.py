@@ -7,7 +7,6 @@ servers. It runs the sweep, which starts a second session (``suite_session``).
 from __future__ import annotations
 
 import os
-import shlex
 import sys
 from pathlib import Path
 from typing import Final
@@ -16,6 +15,7 @@ import pytest
 
 from splitbrain.env.platforms import require_platform
 from splitbrain.errors import CannotError, RequestError, SplitbrainError, report_unexpected
+from splitbrain.masking import mask, masked_command
 
 _MINUTES: Final = 10.0
 _INAPPLICABLE: Final = {
@@ -35,7 +35,7 @@ def run_suite_sweep(config: pytest.Config, store: Path) -> int:
         require_platform("sweeping an application")
         return _sweep(config, store)
     except SplitbrainError as error:
-        sys.stderr.write(f"splitbrain: {error.with_notes}\n")
+        sys.stderr.write(f"splitbrain: {mask(error.with_notes)}\n")
         return error.exit_code
     except Exception as error:  # noqa: BLE001 - Python's own exit code would mean "invalid"
         sys.stderr.write(f"splitbrain: {report_unexpected(error)}\n")
@@ -89,7 +89,7 @@ def _sweep(config: pytest.Config, store: Path) -> int:
         is_writes_only=options.splitbrain_depth == "writes",
         only=options.splitbrain_attempt or (),
         known=read_known(DEFAULT_FILE) if DEFAULT_FILE.exists() else (),
-        repeat=lambda test, job: shlex.join(
+        repeat=lambda test, job: masked_command(
             ["pytest", test, *configuration, f"{PYTEST_ATTEMPT}={job}"]
         ),
         junit=Path(os.path.expandvars(junit)).expanduser() if junit else None,

@@ -41,6 +41,7 @@ from splitbrain.pytest_plugin.items import (
     ItemAttempts,
     marker_arguments,
 )
+from splitbrain.pytest_plugin.reports import mask_report
 from splitbrain.results.sweep_summary import warnings_of
 from splitbrain.results.sweeps import SweepRecord, sweep_text
 from splitbrain.results.verdict_layout import Form
@@ -106,6 +107,7 @@ class SweptTest:
             reports = [report for report in reports if report.when != "teardown"]
             reports.append(pytest.TestReport.from_item_and_call(item, teardown))
         for report in reports:
+            mask_report(report)
             # Unlike a property, an attribute reaches the terminal's summary but not the JUnit file.
             vars(report)["splitbrain_printed"] = self._text()
             item.ihook.pytest_runtest_logreport(report=report)

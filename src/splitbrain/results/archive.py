@@ -14,13 +14,18 @@ from typing import Final
 import msgspec
 
 from splitbrain.contracts.postmortem import NODE_RECORDS, POSTMORTEM, NodeRecord
+from splitbrain.env.masked_files import blocks_of_lines
 from splitbrain.env.nesting import decode_record
 from splitbrain.errors import HostError, MalformedFile, RequestError
 from splitbrain.history.history import History
+from splitbrain.history.jsonl import encode_op
+from splitbrain.history.op import Op, masked_op
 from splitbrain.history.streaming import is_long
+from splitbrain.masking import mask
 from splitbrain.results.bug_report import BugReport, omissions, summary
 from splitbrain.results.findings.damage import Damage, damages_of
 from splitbrain.results.findings.record import read_records
+from splitbrain.results.json_encoding import encode_json
 from splitbrain.results.merged_log import MERGED_LOG, merged_lines
 from splitbrain.results.runs import SUMMARY_FILE, StoredRun, is_run, read_run
 from splitbrain.results.stored_sweeps import is_attempt, is_sweep
@@ -31,7 +36,6 @@ _RUN_FILES: Final = (
     "spec.json", "result.json", "history.jsonl", "faults.jsonl", "events.jsonl", "findings.json",
     "ci.json", "report.html", MERGED_LOG,
 )  # fmt: skip
-"""The journal and ``config`` are left out, because their secrets are not masked."""
 _RUN_DIRECTORIES: Final = ("logs", POSTMORTEM)
 
 
@@ -82,6 +86,7 @@ def pack_run(directory: Path, to: Path | None = None, kind: str = "") -> Packed:
             files={path: _size(content) for path, content in files.items()},
         )
         files = {SUMMARY_FILE: summary(report).encode(errors="replace"), **files}
+        files = {path: _masked(path, content) for path, content in files.items()}
         _write(to, name, files, mtime_s=int((directory / "result.json").stat().st_mtime))
     except OSError as error:
         raise HostError(f"cannot pack {directory} into {to}: {error.strerror}") from error
@@ -144,6 +149,24 @@ def _read_nodes(directory: Path) -> Mapping[str, NodeRecord]:
         return {}
     except msgspec.MsgspecError as error:
         raise MalformedFile(path, None, f"{error}. Fix or delete the file") from error
+
+
+def _masked(name: str, content: Path | bytes) -> Path | bytes:
+    """Mask a file again, because an earlier version may have stored it."""
+    if name.endswith(SUFFIXES):
+        return content
+    if isinstance(content, Path):
+        with content.open("rb") as file:
+            if all(mask(block) is block for block in blocks_of_lines(file)):
+                return content
+        content = content.read_bytes()
+    with contextlib.suppress(msgspec.MsgspecError):  # such as after a torn line
+        if name == "history.jsonl":
+            ops = msgspec.json.Decoder(Op).decode_lines(content)
+            return b"".join(encode_op(masked_op(op)) + b"\n" for op in ops)
+        if name in _RUN_FILES and name.endswith(".json"):
+            return msgspec.json.format(encode_json(msgspec.json.decode(content)))
+    return mask(content)
 
 
 def _size(content: Path | bytes) -> int:

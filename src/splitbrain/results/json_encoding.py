@@ -1,4 +1,4 @@
-"""Encodes results as JSON, even if they quote text that UTF-8 cannot represent."""
+"""Encodes results as JSON without secrets, even if they quote text that UTF-8 cannot represent."""
 
 from __future__ import annotations
 
@@ -6,15 +6,19 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.masking import mask
 from splitbrain.results.text import visible
 
 
 def encode_json(value: Any) -> bytes:
     """An unpaired surrogate, as in a file name or another program's error, becomes a symbol."""
     try:
-        return msgspec.json.encode(value)
+        content = msgspec.json.encode(value)
+        if mask(content) is content:
+            return content
     except UnicodeEncodeError:
-        return msgspec.json.encode(_made_visible(msgspec.to_builtins(value)))
+        value = _made_visible(msgspec.to_builtins(value))
+    return msgspec.json.encode(mask(value, restorable=True))
 
 
 def _made_visible(value: Any) -> Any:

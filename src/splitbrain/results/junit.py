@@ -10,6 +10,7 @@ import xml.etree.ElementTree as ET
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
+from splitbrain.masking import mask
 from splitbrain.results.text import join_lines, shorten, visible
 
 _COUNTS = {"failure": "failures", "error": "errors", "skipped": "skipped"}
@@ -18,6 +19,8 @@ _MESSAGE_LENGTH = 1_000
 
 
 def document(root: ET.Element) -> bytes:
+    for element in root.iter():
+        element.text, element.attrib = mask((element.text, element.attrib))
     ET.indent(root)
     text: bytes = ET.tostring(root, encoding="utf-8", xml_declaration=True)
     return text + b"\n"
@@ -27,7 +30,7 @@ def result_element(
     outcome: str, message: str, kind: str = "", details: Sequence[str] = ()
 ) -> ET.Element:
     """Return a ``failure``, ``error`` or ``skipped`` element."""
-    line = shorten(visible(join_lines(message)), _MESSAGE_LENGTH)
+    line = shorten(visible(join_lines(mask(message))), _MESSAGE_LENGTH)
     if outcome == "skipped":
         return ET.Element(outcome, {"message": f"{visible(kind)}: {line}" if kind else line})
     element = ET.Element(outcome, {"message": line, "type": visible(kind)})

@@ -21,7 +21,6 @@ import contextlib
 import errno
 import os
 import re
-import shutil
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -40,7 +39,8 @@ from splitbrain.errors import HostError, MalformedFile, NewerStore
 from splitbrain.history.excerpt import operation_count
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import JsonlWriter, read_history
-from splitbrain.history.op import Op
+from splitbrain.history.op import Op, masked_op
+from splitbrain.masking import add_public_names, mask
 from splitbrain.results.json_encoding import encode_json
 from splitbrain.results.legacy import read_result
 from splitbrain.results.provenance import Build, current_build
@@ -48,6 +48,7 @@ from splitbrain.results.stored_result import StoredResult, with_fields
 from splitbrain.results.upgrades import server_of
 from splitbrain.results.verdict_text import verdict_text
 
+_TEXT_SUFFIXES = (".html", ".md", ".txt", ".log")
 _TAIL_LINES = 40
 _TAIL_BYTES = 64 * 1024
 _STAMP = re.compile(r"(\d{8}T\d{6}\.\d{3})(-\d+)?")
@@ -158,14 +159,15 @@ class RunRecorder:
 
     def op(self, op: Op) -> None:
         """Append an event to the history. The driver flushes it within 10 ms."""
-        self._history.write(op)
+        self._history.write(masked_op(op))
 
     def fault(self, fault: ScheduledFault) -> None:
-        self._faults.write(fault)
+        parameters = mask(fault.parameters)
+        self._faults.write(msgspec.structs.replace(fault, parameters=parameters))
 
     def event(self, event: Mapping[str, Any]) -> None:
         """Append an event that a node reported."""
-        self._events.write(event)
+        self._events.write(mask(event))
 
     def flush(self) -> None:
         """Flush all buffers to the operating system."""
@@ -201,9 +203,22 @@ def create_run(store: Path, spec: TestSpec, *, ci: CiJob | None = None) -> Path:
 
 def write_spec(directory: Path, spec: TestSpec) -> None:
     """Write spec.json. It also has the version, because ``check`` may replace result.json later."""
+    keep_names(spec)
+    spec = msgspec.structs.replace(
+        spec,
+        options=mask(spec.options, restorable=True),
+        file_options=mask(spec.file_options, restorable=True),
+        schedule=mask(spec.schedule),
+    )
     fields = msgspec.json.decode(msgspec.json.encode(spec), type=dict[str, msgspec.Raw])
     content = msgspec.json.encode({**fields, "recorded_by": current_build()})
     write_bytes(directory / "spec.json", msgspec.json.format(content))
+
+
+def keep_names(spec: TestSpec) -> None:
+    """Exempt the names in a test from masking, even if a password is the same."""
+    add_public_names(spec.system, spec.workload, spec.level, *spec.nodes, *spec.load)
+    add_public_names(*spec.fault_names, *spec.sequences, *spec.bugs)
 
 
 def keep_plugins(directory: Path, spec: TestSpec) -> None:
@@ -211,7 +226,7 @@ def keep_plugins(directory: Path, spec: TestSpec) -> None:
     for path, copy in plugin_copies(directory, spec.load).items():
         with suppress(OSError):
             copy.parent.mkdir(parents=True, exist_ok=True)
-            shutil.copyfile(path, copy)
+            copy.write_bytes(mask(Path(path).read_bytes()))
 
 
 @contextlib.contextmanager
@@ -230,6 +245,7 @@ def fresh_directory(parent: Path, store: Path, what: str) -> Iterator[Path]:
     try:
         parent.mkdir(parents=True, exist_ok=True)
         directory = _make_unique(parent, stamp)
+        add_public_names(str(directory.absolute()), os.getcwd())
         yield directory
         point_latest(store, directory)
     except OSError as error:
@@ -286,9 +302,14 @@ def point_latest(store: Path, directory: Path) -> None:
 def write_bytes(path: Path, data: bytes) -> None:
     """Replace a file atomically, so that readers see either the old or the new content.
 
+    Secrets are masked in pages and plain text. Formats that programs read have their own encoders,
+    which mask only values.
+
     Raises:
         HostError: permission is denied, or the disk is full.
     """
+    if path.suffix in _TEXT_SUFFIXES:
+        data = mask(data)
     new_file = path.with_name(f".{path.name}.{os.getpid()}")
     try:
         new_file.write_bytes(data)
@@ -408,6 +429,7 @@ def read_run(path: Path, excerpt: History | None = None) -> StoredRun:
         NewerStore: it was written by a newer version.
     """
     spec = read_spec(path / "spec.json")
+    keep_names(spec)
     notes: list[str] = []
     history_path = path / "history.jsonl"
     if excerpt is not None:

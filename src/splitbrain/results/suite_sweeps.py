@@ -13,6 +13,7 @@ from splitbrain.checkers.verdict import VALID
 from splitbrain.env.nesting import decode_record
 from splitbrain.errors import MalformedFile
 from splitbrain.results.findings.known import KnownFinding
+from splitbrain.results.json_encoding import encode_json
 from splitbrain.results.junit import count_attributes, document, outcome_counts, result_element
 from splitbrain.results.runs import write_bytes
 
@@ -95,7 +96,7 @@ class SuiteRecord(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def write_suite(directory: Path, record: SuiteRecord) -> None:
-    write_bytes(directory / SUITE_FILE, msgspec.json.format(msgspec.json.encode(record)))
+    write_bytes(directory / SUITE_FILE, msgspec.json.format(encode_json(record)))
 
 
 def write_suite_junit(path: Path, record: SuiteRecord, seconds: float) -> None:

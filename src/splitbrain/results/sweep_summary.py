@@ -7,6 +7,7 @@ import html
 import os
 from typing import Final
 
+from splitbrain.masking import mask
 from splitbrain.results.sweeps import SweepRecord, blind_check_warning
 from splitbrain.results.text import plural, shorten, visible
 
@@ -22,13 +23,13 @@ def warnings_of(record: SweepRecord) -> list[str]:
         lead = record.leads[0]
         leads = plural(len(record.leads), "lead")
         warnings.append(f"{leads}, such as: {lead.text}, {lead.cause}")
-    return [visible(shorten(text, _LENGTH_MAX)) for text in warnings]
+    return [visible(shorten(mask(text), _LENGTH_MAX)) for text in warnings]
 
 
 def append_to_step_summary(record: SweepRecord) -> None:
     """Add any warnings to ``GITHUB_STEP_SUMMARY``. The verdict has them even if this fails."""
     path = os.environ.get("GITHUB_STEP_SUMMARY")
-    name = html.escape(visible(shorten(record.name, _LENGTH_MAX)))
+    name = html.escape(visible(shorten(mask(record.name), _LENGTH_MAX)))
     paragraphs = [
         f"\n<p>\u26a0\ufe0f <b>splitbrain</b> <code>{name}</code>: {html.escape(text)}</p>\n\n"
         for text in warnings_of(record)

@@ -19,6 +19,7 @@ from typing import Annotated, Final, Literal, get_args
 import msgspec
 
 from splitbrain.checkers.verdict import Verdict
+from splitbrain.masking import add_public_names, mask
 from splitbrain.results.json_encoding import encode_json
 from splitbrain.results.provenance import Build
 from splitbrain.results.runs import write_bytes
@@ -257,6 +258,7 @@ def attempt_directory(sweep: Path, number: int) -> Path:
 
 
 def write_sweep(directory: Path, record: SweepRecord) -> None:
+    add_public_names(record.working_directory, *record.services, *record.faults)
     write_bytes(directory / SWEEP_FILE, encode_json(record) + b"\n")
 
 
@@ -283,4 +285,4 @@ def sweep_text(
         lines = [*record.details, *lay_out(entries, Form.FULL)]
     else:
         lines = [*brief_lines, *lay_out(entries, Form.BRIEF)]
-    return "\n".join([record.sentence, *lines])
+    return mask("\n".join([record.sentence, *lines]))

@@ -24,6 +24,7 @@ from typing import Any
 
 from splitbrain.checkers.number_text import count as count
 from splitbrain.checkers.number_text import plural as plural
+from splitbrain.masking import mask
 
 _HIDDEN = re.compile(
     "[\x00-\x08\x0b-\x1f\x7f-\x9f\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\uffff\ud800-\udfff]"
@@ -110,6 +111,8 @@ def kind_text(kind: str) -> str:
 
 def shorten(text: str, length: int) -> str:
     """Truncate text to ``length`` characters, ending with an ellipsis if anything was cut."""
+    if len(text) > length:
+        text = mask(text)  # a part of a secret would not be recognized later
     return text if len(text) <= length else text[: max(0, length - 1)] + "\u2026"
 
 
@@ -119,6 +122,8 @@ def shorten_middle(text: str, length: int) -> str:
     >>> shorten_middle("T1 before T2; T2 before T3; T3 before T4; but T4 before T1", 40)
     'T1 before T2; T2 before \u2026 T4 before T1'
     """
+    if len(text) > length:
+        text = mask(text)
     if len(text) <= length:
         return text
     gap = " \u2026 "

@@ -54,11 +54,13 @@ from splitbrain.errors import (
 )
 from splitbrain.harness.generator.lift import lift
 from splitbrain.harness.generator.reserved_keys import AvoidingKeys
+from splitbrain.masking import UnsetVariable, restore
 from splitbrain.nemesis.base import FaultInjector, FaultSet
 from splitbrain.nemesis.faults import ALL
 from splitbrain.nemesis.faults.clock import beyond_size
 from splitbrain.nemesis.packages import fault_packages
 from splitbrain.nemesis.triggers.events import DISK_CALL
+from splitbrain.results.runs import keep_names
 from splitbrain.runner import clients
 from splitbrain.runner import faults as requirements
 from splitbrain.runner.bundled_substrates import substrate_with
@@ -101,6 +103,18 @@ _NO_CLOCKS = dict.fromkeys(
 )
 
 
+def _with_secrets(spec: TestSpec) -> TestSpec:
+    """Read the secrets that a stored run has left out of its options from the environment."""
+    try:
+        options = {
+            name: restore(value) if isinstance(value, str) else value
+            for name, value in spec.options.items()
+        }
+    except UnsetVariable as error:
+        raise RequestError(str(error)) from error
+    return spec if options == spec.options else msgspec.structs.replace(spec, options=options)
+
+
 def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     """Validate a spec and create the objects that its test needs.
 
@@ -111,6 +125,8 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
             inject a fault, or the cluster is too small for a fault.
     """
     check_numbers(spec)
+    keep_names(spec)
+    spec = _with_secrets(spec)
     spec, option_names = catalog.scoped(spec), spec.options.keys()
     if (options := catalog.stored_options(spec.options)).keys() != spec.options.keys():
         spec = msgspec.structs.replace(spec, options=options)

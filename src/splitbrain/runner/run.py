@@ -31,6 +31,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Recorder, Test
 from splitbrain.contracts.testbed import Journal, NullJournal
 from splitbrain.env.coverage import Visits
+from splitbrain.env.masked_files import mask_files
 from splitbrain.env.signals import Signals
 from splitbrain.errors import (
     BadOperation,
@@ -378,6 +379,7 @@ class _Execution:
         read_marks = None
         with ExitStack() as stack:
             if directory is not None:
+                stack.callback(_mask_files, directory)
                 # Runs in different results directories can have the same name, but labels must be
                 # unique.
                 name = f"{directory.parent.name}-{directory.name}"
@@ -541,6 +543,11 @@ class _Execution:
             declared=self._visits.declared,
             digest=self._digest,
         )
+
+
+def _mask_files(directory: Path) -> None:
+    """A cluster that further runs share still needs its configuration, and masks it later."""
+    mask_files(directory, is_config_in_use=(directory / "cluster").exists())
 
 
 def _note(recorder: Recorder, time_s: float, text: str) -> None:

@@ -42,10 +42,12 @@ from splitbrain.contracts.testbed import (
     Substrate,
     Testbed,
 )
+from splitbrain.env.masked_files import mask_files
 from splitbrain.env.tasks import run_loop
 from splitbrain.harness.observers.crashes import crash_event
 from splitbrain.harness.workers import one_line
 from splitbrain.history.jsonl import encode_op
+from splitbrain.history.op import masked_op
 from splitbrain.results.runs import read_run, stored_verdict_of
 from splitbrain.runner.run import open_journal
 from splitbrain.systems.cluster import DeployedCluster
@@ -119,12 +121,16 @@ class SharedCluster:
         if not crashes:
             return False
         *ops, end = read_run(directory).history
-        for op in (*map(crash_event, crashes), end):  # the end marker stays last
+        for op in (
+            *map(masked_op, map(crash_event, crashes)),
+            end,
+        ):  # the end marker stays last
             ops.append(replace(op, index=len(ops), time_ns=end.time_ns))
         (directory / "history.jsonl").write_bytes(b"".join(encode_op(op) + b"\n" for op in ops))
         logs = directory / "logs"
         if logs.resolve() != self._logs.resolve():
             shutil.copytree(self._logs, logs, dirs_exist_ok=True)
+        mask_files(directory, is_config_in_use=True)
         return True
 
     async def _crashes(self) -> Sequence[NodeCrash]:
@@ -142,6 +148,7 @@ class SharedCluster:
         self._events, self._last_run = run.events, logs.parent
         if self._testbed is None:
             self._logs = logs
+            self._cleanup.callback(mask_files, logs.parent)
             self._testbed = await substrate.open(self._cluster_info(run, logs.parent))
         else:
             self._began_ns = self._testbed.time_ns()

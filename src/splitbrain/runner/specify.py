@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import secrets
-import shlex
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -25,6 +24,7 @@ from splitbrain.contracts.substrate_traits import traits_of
 from splitbrain.contracts.system import SystemUnderTest, election_s_of
 from splitbrain.env.platforms import is_linux
 from splitbrain.errors import RequestError
+from splitbrain.masking import masked_command
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.sequence_options import SequenceOptions
 from splitbrain.runner.catalog import Catalog, make_system, reject_foreign_options, with_variant
@@ -519,7 +519,7 @@ def rerun_command(spec: TestSpec, system: SystemUnderTest, directory: Path) -> s
     for path in spec.load:
         parts += ["--load", path]
     parts += ["--seed", str(spec.seed)]
-    return shlex.join(parts)
+    return masked_command(parts)
 
 
 def _script_flags(spec: TestSpec, system: SystemUnderTest, directory: Path) -> list[str]:

@@ -40,6 +40,7 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.env.install_hints import missing_package
+from splitbrain.env.masked_files import mask_files
 from splitbrain.env.platforms import is_linux
 from splitbrain.errors import CannotError, HostError, NewerStore
 from splitbrain.substrates.journal import Act, RunLink, read_acts, read_link, state_directory
@@ -145,9 +146,13 @@ def heal(state: str | None = None, *, only: str | None = None, own: bool = False
             continue
         if link.tool_runs and not own:
             report.alive.append(link.label)
-        elif _heal_run(link, report):
+            continue
+        if _heal_run(link, report):
             path.unlink(missing_ok=True)
             report.healed.append(link.label)
+        if not own:  # the run was killed before it could do this
+            run = Path(link.journal).parent
+            mask_files(run.parent if run.name == "cluster" else run)
     return report.build()
 
 

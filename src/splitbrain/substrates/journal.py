@@ -38,11 +38,14 @@ import msgspec
 from splitbrain.env.nesting import decode_record
 from splitbrain.env.platforms import is_linux
 from splitbrain.errors import HostError, NewerStore
+from splitbrain.masking import mask
 from splitbrain.substrates.tools import procfs
 
 FAIL_AT = "SPLITBRAIN_FAIL_AT_JOURNAL"
 FAIL_BEFORE = "SPLITBRAIN_FAIL_BEFORE_JOURNAL"
 LINK_FORMAT = 1
+_COMMAND_FIELDS = ("argv", "arguments")
+"""Their secrets are masked. No undo uses them."""
 
 
 class RunLink(msgspec.Struct, frozen=True, kw_only=True):
@@ -196,6 +199,7 @@ class FileJournal:
             "at_ns": now_ns,
             "act": act,
             **fields,
+            **{name: mask(fields[name]) for name in _COMMAND_FIELDS if name in fields},
         }
         self._write(record, durable=True)
         if fields.get("undo"):

@@ -84,6 +84,7 @@ NODE = (
     "!env/http_server.py",
     "!env/signals.py",
     "errors.py",
+    "masking.py",
     "substrates/__init__.py",
     *AGENT,
     *CLOCK_AGENT,

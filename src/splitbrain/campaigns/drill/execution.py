@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import shlex
 import tarfile
 import time
 import zipfile
@@ -29,6 +28,7 @@ from splitbrain.campaigns.drill.verdicts import exit_code, run_status
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.signals import Signals
 from splitbrain.errors import HostError, RequestError, SplitbrainError
+from splitbrain.masking import masked_command
 from splitbrain.results.drill.outputs import write_outputs
 from splitbrain.results.drill.record import DrillRecord
 from splitbrain.results.prune import Pruned, Retention, prune
@@ -82,7 +82,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
             words += ["--unknown", "warn"]
         if self.missing_fails:
             words += ["--missing", "fail"]
-        return shlex.join(words)
+        return masked_command(words)
 
 
 class Reporter(Protocol):

@@ -20,6 +20,7 @@ from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.signals import Signals
 from splitbrain.errors import HostError, RequestError
+from splitbrain.masking import mask
 from splitbrain.results.findings.confidence import Counts
 from splitbrain.results.findings.damage import damages_of
 from splitbrain.results.findings.diagnosis import Diagnosis
@@ -288,7 +289,7 @@ def with_test(
         original=original,
     )
     try:
-        path.write_text(text, encoding="utf-8")
+        path.write_text(mask(text, restorable=True), encoding="utf-8")
     except OSError as error:
         raise HostError(f"cannot write {path}: {error.strerror}") from error
     small = SmallRun(shrunk=shrunk, finished=finished, test=path, failed=failed, tried=tried)

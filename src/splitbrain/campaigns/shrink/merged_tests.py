@@ -10,6 +10,7 @@ from typing import Final
 from splitbrain.campaigns.shrink.pytest_file import file_name, python_test
 from splitbrain.errors import HostError
 from splitbrain.history.text import read_text
+from splitbrain.masking import mask
 from splitbrain.results.findings.confidence import Counts
 from splitbrain.results.findings.decision import merged_passes
 from splitbrain.results.hunts import Finding
@@ -32,7 +33,7 @@ def add_merged_tests(
         text = _test_of(finding, catalog_of)
         tests.append(re.sub(r"^def \w+", f"def {name}", text, count=1, flags=re.MULTILINE))
     try:
-        path.write_text(_HEADER.join(tests), encoding="utf-8")
+        path.write_text(mask(_HEADER.join(tests), restorable=True), encoding="utf-8")
     except OSError as error:
         raise HostError(f"cannot write {path}: {error.strerror}") from error
 

@@ -15,6 +15,7 @@ print(sweeper.text)
 from __future__ import annotations
 
 import os
+import shlex
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -59,8 +60,10 @@ from splitbrain.campaigns.sweep.verdicts.conclusion import conclude
 from splitbrain.campaigns.sweep.verdicts.flags import COMMAND_FLAGS, PYTEST_FLAGS
 from splitbrain.campaigns.sweep.verdicts.forms import full_lines
 from splitbrain.campaigns.sweep.verdicts.reasons import DRY_RUN
+from splitbrain.env.masked_files import mask_files
 from splitbrain.env.removal import remove_directory
 from splitbrain.env.signals import Signals
+from splitbrain.masking import masked_command
 from splitbrain.results.baselines import missing_writes_text
 from splitbrain.results.provenance import current_build
 from splitbrain.results.runs import at_work, fresh_directory
@@ -142,7 +145,7 @@ class Sweeper:
     ) -> None:
         self._application = application
         self._store = store
-        self._repeat = repeat
+        self._unmasked_command = repeat
         self._display = display
         self._is_dry_run = is_dry_run
         self._neighbors = neighbors
@@ -157,7 +160,7 @@ class Sweeper:
             name=name,
             services=tuple(application.services),
             faults=settings.faults,
-            command=repeat(()),
+            command=self._repeat(()),
             working_directory=str(copy_command.directory),
             recorded_by=current_build(),
         )
@@ -224,6 +227,9 @@ class Sweeper:
         """The verdict as it is printed, after the ``with`` block."""
         is_brief = self._form is Form.BRIEF
         return sweep_text(self.record, self.directory, self._brief_lines if is_brief else None)
+
+    def _repeat(self, texts: Sequence[str]) -> str:
+        return masked_command(shlex.split(self._unmasked_command(texts)))
 
     def __enter__(self) -> Self:
         self._signals = self._resources.enter_context(Signals())
@@ -496,6 +502,7 @@ class Sweeper:
         self._records.directory = directory
         resources.enter_context(at_work(directory))
         self._records.save()
+        resources.callback(mask_files, directory)
         resources.callback(self._jobs.close)
         resources.callback(self._executor.close)
         self._executor.open(directory)

@@ -10,18 +10,22 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 from xml.etree import ElementTree
 
 import msgspec
 
+from splitbrain.env.platforms import is_linux
 from splitbrain.env.removal import temporary_directory
 from splitbrain.env.signals import take_signals
 from splitbrain.errors import CannotError, MalformedFile, RequestError
+from splitbrain.masking import UnsetVariable, command_words, restore
 from splitbrain.results.stored_sweeps import is_sweep, read_sweep, steps_of, sweep_of
 from splitbrain.results.sweeps import SWEEP_FILE, SweepRecord
 from splitbrain.results.text import visible
+from splitbrain.substrates.user_namespace import exit_with_parent
 
 PYTEST_ATTEMPT: Final = "--splitbrain-attempt"
 _TAIL_LINES: Final = 8
@@ -64,14 +68,15 @@ class Repetition:
         return self.words[0] == "pytest"
 
     def of_attempt(self, steps: Sequence[str]) -> Repetition:
-        return Repetition(tuple(_with_attempt(self.words, steps)), self.directory)
+        return Repetition(tuple(_with_attempt(self.words, _restored(steps))), self.directory)
 
 
 def repetition_of(path: Path) -> Repetition:
     """Return the command for an attempt's directory, or for a sweep's failure or first lead.
 
     Raises:
-        RequestError: there is no such attempt, or no command that repeats it.
+        RequestError: there is no such attempt or no command that repeats it, or the command needs
+            a variable that is not set.
     """
     sweep = path if is_sweep(path) else sweep_of(path)
     if sweep is None:
@@ -83,11 +88,11 @@ def repetition_of(path: Path) -> Repetition:
     if sweep == path and record.failure is None and not record.leads:
         raise RequestError(_without_failure(path, record))
     try:
-        words = shlex.split(record.command or record.repeat_command)
+        words = command_words(record.command or record.repeat_command)
         if sweep == path and record.failure is None:
-            words = shlex.split(record.leads[0].repeat_command)
+            words = command_words(record.leads[0].repeat_command)
         elif sweep == path or path.resolve().name == str(record.failure):
-            words = shlex.split(record.repeat_command)
+            words = command_words(record.repeat_command)
         elif words:
             words = _with_attempt(words, _steps(path, record))
     except ValueError as error:
@@ -100,7 +105,15 @@ def repetition_of(path: Path) -> Repetition:
     if not _is_repeat_command(words):
         problem = f"not a command that repeats an attempt: {visible(shlex.join(words))}"
         raise MalformedFile(sweep / SWEEP_FILE, None, problem)
+    words = _restored(words)
     return Repetition(tuple(words), _project_of(sweep, Path(record.working_directory), words))
+
+
+def _restored(words: Sequence[str]) -> list[str]:
+    try:
+        return [restore(word) for word in words]
+    except UnsetVariable as error:
+        raise RequestError(str(error)) from error
 
 
 def _project_of(sweep: Path, recorded: Path, words: Sequence[str]) -> Path | None:
@@ -251,6 +264,13 @@ def _sweep_in_json(lines: Sequence[str]) -> Path | None:
     return None
 
 
+def _follow(parent: int) -> None:
+    """Let a new process end with its parent, even if that has just been killed."""
+    exit_with_parent()
+    if os.getppid() != parent:
+        os._exit(CannotError.exit_code)
+
+
 def _run_python(
     arguments: Sequence[str],
     directory: Path | None,
@@ -271,8 +291,13 @@ def _run_python(
         is_interrupted = True
         process.send_signal(signal.SIGINT)
 
-    errors = output if is_quiet else None
-    with subprocess.Popen(argv, cwd=directory, stdout=output, stderr=errors) as process:
+    with subprocess.Popen(
+        argv,
+        cwd=directory,
+        stdout=output,
+        stderr=output if is_quiet else None,
+        preexec_fn=partial(_follow, os.getpid()) if is_linux() else None,
+    ) as process:
         handlers = take_signals(forward)
         try:
             status = process.wait()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -24,6 +23,7 @@ from splitbrain.contracts.postmortem import POSTMORTEM
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.signals import Signals
 from splitbrain.errors import HostError, MalformedFile, PluginError, RequestError
+from splitbrain.masking import masked_command
 from splitbrain.results.findings.confidence import Counts, chance_of_passes
 from splitbrain.results.findings.decision import merged_passes
 from splitbrain.results.findings.identity import Identity
@@ -213,7 +213,7 @@ def _attempt_plan(path: Path, request: VerifyRequest, display: Display) -> _Plan
         )
     build = AttemptBuild(path, request.store)
     directory = build.repetition.directory or Path.cwd()
-    display.note(f"running in {directory}: {shlex.join(build.repetition.words)}")
+    display.note(f"running in {directory}: {masked_command(build.repetition.words)}")
     record = record_of(build.directory, build.identity)
     if not record.rate.tried:
         record = replace(record, rate=build.rate)

@@ -21,6 +21,7 @@ import msgspec
 
 from splitbrain.env.nesting import decode_record
 from splitbrain.errors import HostError, MalformedFile
+from splitbrain.masking import mask
 from splitbrain.results.drill.index import EarlierDrill, index_page
 from splitbrain.results.drill.junit import junit
 from splitbrain.results.drill.record import DrillRecord
@@ -46,6 +47,7 @@ def write_outputs(record: DrillRecord, directory: Path, *, summary: Path | None 
         HostError: some files could not be written. The message lists them, and all other files were
             written.
     """
+    record = mask(record)
     makers: dict[str, Callable[[], bytes]] = {
         "junit.xml": lambda: junit(record),
         "summary.md": lambda: summary_text(record).encode(),

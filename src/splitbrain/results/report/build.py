@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.checkers.runs.saturation import saturation_of
+from splitbrain.masking import mask
 from splitbrain.results.anomaly_kinds import count_found
 from splitbrain.results.bands import describe, left_out_lines
 from splitbrain.results.report import (
@@ -106,7 +107,7 @@ def _render(context: Mapping[str, Any]) -> bytes:
 def write_report(path: str | Path, data: ReportData) -> Path:
     """Build the report and replace ``path`` atomically."""
     target = Path(path)
-    text = build_report(data).encode("utf-8")
+    text = mask(build_report(data).encode("utf-8"))
     handle, temporary = tempfile.mkstemp(dir=target.parent, prefix=f".{target.name}.")
     try:
         with os.fdopen(handle, "wb") as file:

@@ -41,6 +41,7 @@ from splitbrain.contracts.testbed import (
 from splitbrain.env.assertions import OUTPUT_VARIABLE
 from splitbrain.env.control import control_call
 from splitbrain.errors import HarnessError, HostError, NodeFailed, Unsupported
+from splitbrain.masking import add_variables
 from splitbrain.substrates.clocks.client import ProgramClocks
 from splitbrain.substrates.real.assertion_files import AssertionFile
 from splitbrain.substrates.real.binaries import with_binaries
@@ -687,6 +688,7 @@ class RealNode(CountsResources, ReportsPanics, ReportsAssertions, ExpectsExits, 
     async def _launch(self, program: Program) -> Instance:
         if program not in self.programs:
             self.programs.append(program)
+            add_variables(program.environment)
         if self._run.binaries is not None:
             program = with_binaries(program, self._run.binaries, self._upgrade_id)
         log = self.host.paths.log

@@ -6,13 +6,13 @@
 from __future__ import annotations
 
 import contextlib
+import gzip
 import os
-import re
 import shutil
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Final
+from typing import IO, Final, cast
 
 import msgspec
 
@@ -24,14 +24,12 @@ from splitbrain.contracts.postmortem import (
     node_directory,
 )
 from splitbrain.contracts.testbed import Program
+from splitbrain.masking import mask, secret_values
 from splitbrain.substrates.real.disk import synced_directory
 from splitbrain.substrates.real.node import write_files
-from splitbrain.substrates.tools.data_archive import REST, pack_directory
+from splitbrain.substrates.tools.data_archive import REST, pack_directory, pack_stream
 
 _CONFIG_BYTES_MAX: Final = 1_000_000
-_SECRET_NAME: Final = re.compile(r"PASSWORD|SECRET|(TOKEN|PASSWD|(^|_)(PASS|KEY|AUTH)|_PWD)$")
-_SECRET_MIN: Final = 6
-"""A shorter value, such as ``true``, would also match unrelated text."""
 
 
 class NodeFiles:
@@ -73,18 +71,17 @@ class NodeFiles:
     def _save_node(self, run: Path, node: str, programs: Sequence[Program]) -> NodeRecord:
         directory = node_directory(run, node)
         directory.mkdir(parents=True, exist_ok=True)
-        secrets = sorted(set(_secrets(programs)), key=len, reverse=True)
         files = {
             name: content for program in programs for name, content in program.files.items()
         }
         large = tuple(
             name for name, content in files.items() if len(content) > _CONFIG_BYTES_MAX
         )
-        config = {name: _masked(files[name], secrets) for name in files if name not in large}
+        config = {name: mask(files[name]) for name in files if name not in large}
         write_files(node, str(directory / "config"), config)
         commands = (
             Command(
-                argv=tuple(_masked_text(word, secrets) for word in program.argv),
+                argv=tuple(map(_encodable, mask(program.argv))),
                 variables=tuple(program.environment),
                 image=program.image,
             )
@@ -93,15 +90,22 @@ class NodeFiles:
         omitted = self._save_data(node, data_archive(run, node)).items()
         return NodeRecord(
             commands=tuple(dict.fromkeys(commands)),
-            omitted={_masked_text(name, ()): reason for name, reason in omitted},
+            omitted={_encodable(name): reason for name, reason in omitted},
             large_config=large,
         )
 
     def _save_data(self, node: str, path: Path) -> Mapping[str, str]:
         if not self.limit_bytes:
             return {REST: "the option failed-data-mb is 0"}
+        secrets = secret_values()
         if node in self.fetched:
             with contextlib.suppress(FileNotFoundError):  # ``fetched`` has the reason
+                if secrets:
+                    with gzip.open(self.archive(node)) as source:
+                        stream = cast("IO[bytes]", source)
+                        omitted = pack_stream(stream, str(path), self.limit_bytes, secrets)
+                    os.unlink(self.archive(node))
+                    return {**self.fetched[node], **omitted}
                 shutil.move(self.archive(node), path)
             return self.fetched[node]
         return pack_data(f"{self._directory}/data/{node}", str(path), self.limit_bytes)
@@ -111,23 +115,11 @@ def pack_data(data: str, archive: str, limit_bytes: int) -> Mapping[str, str]:
     """Pack a stopped node's directory ``data/NODE``, and return what was omitted."""
     if os.path.lexists(synced_directory(data)):  # a lossy disk has been unmounted
         data = synced_directory(data)
-    return pack_directory(data, str(Path(data).parents[1]), archive, limit_bytes)
+    return pack_directory(
+        data, str(Path(data).parents[1]), archive, limit_bytes, secret_values()
+    )
 
 
-def _secrets(programs: Sequence[Program]) -> Iterator[bytes]:
-    """Yield the values of the environment variables whose names suggest a secret."""
-    for environment in (os.environ, *(program.environment for program in programs)):
-        for name, value in environment.items():
-            if len(value) >= _SECRET_MIN and _SECRET_NAME.search(name.upper()):
-                yield os.fsencode(value)
-
-
-def _masked(content: bytes, secrets: Sequence[bytes]) -> bytes:
-    for secret in secrets:
-        content = content.replace(secret, b"***")
-    return content
-
-
-def _masked_text(text: str, secrets: Sequence[bytes]) -> str:
-    """Also replace bytes that are not valid UTF-8, which JSON cannot hold."""
-    return _masked(os.fsencode(text), secrets).decode(errors="replace")
+def _encodable(text: str) -> str:
+    """Replace bytes that are not valid UTF-8, which JSON cannot hold."""
+    return os.fsencode(text).decode(errors="replace")

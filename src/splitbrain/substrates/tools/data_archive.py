@@ -3,6 +3,8 @@
 Each block is a separate gzip member. A file that does not fit can therefore be cut off again, and
 the empty blocks of a preallocated or sparse file need no compression.
 
+A file that contains one of the ``secrets`` is left out, because masking would corrupt it.
+
 The functions return the reason for each file that they leave out, by its path. This module also
 runs on SSH hosts, so it must use only the standard library of Python 3.9.
 """
@@ -15,7 +17,7 @@ import os
 import stat
 import tarfile
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
 from typing import IO
 
@@ -36,7 +38,8 @@ class _Omitted(Exception):
 
 
 class _Archive:
-    def __init__(self, file: IO[bytes], limit_bytes: int) -> None:
+    def __init__(self, file: IO[bytes], limit_bytes: int, secrets: Sequence[bytes]) -> None:
+        self._secrets = secrets
         self.omitted: dict[str, str] = {}
         self._file = file
         self._limit_bytes = limit_bytes - len(_compress(bytes(tarfile.RECORDSIZE)))
@@ -53,7 +56,7 @@ class _Archive:
         try:
             self._write(info.tobuf(tarfile.PAX_FORMAT))
             size = 0
-            for block in blocks:
+            for block in self._without_secrets(blocks):
                 size += len(block)
                 self._write(block + bytes(-len(block) % tarfile.BLOCKSIZE))
             if size != info.size:
@@ -62,6 +65,17 @@ class _Archive:
             self.omitted[info.name] = _reason(error)
             self._file.seek(start)
             self._file.truncate()
+
+    def _without_secrets(self, blocks: Iterable[bytes]) -> Iterator[bytes]:
+        overlap = max(map(len, self._secrets), default=0)
+        tail = b""
+        for block in blocks:
+            if overlap and block != _zeros():
+                window = tail + block
+                if any(secret in window for secret in self._secrets):
+                    raise _Omitted("it contains a secret")
+                tail = window[-overlap:]
+            yield block
 
     def _write(self, block: bytes) -> None:
         self._file.write(_empty_block() if block == _zeros() else _compress(block))
@@ -75,10 +89,12 @@ class _Archive:
         return self.omitted
 
 
-def pack_directory(directory: str, inside: str, path: str, limit_bytes: int) -> dict[str, str]:
+def pack_directory(
+    directory: str, inside: str, path: str, limit_bytes: int, secrets: Sequence[bytes] = ()
+) -> dict[str, str]:
     """Pack a directory, smallest files first. No link or mount below ``inside`` is followed."""
     with open(path, "wb") as file:
-        archive = _Archive(file, limit_bytes)
+        archive = _Archive(file, limit_bytes, secrets)
         files = []
         for name, status in walk(directory, inside):
             if not archive.has_time():
@@ -97,10 +113,12 @@ def pack_directory(directory: str, inside: str, path: str, limit_bytes: int) -> 
         return archive.end()
 
 
-def pack_stream(source: IO[bytes], path: str, limit_bytes: int) -> dict[str, str]:
+def pack_stream(
+    source: IO[bytes], path: str, limit_bytes: int, secrets: Sequence[bytes] = ()
+) -> dict[str, str]:
     """Pack the directory in a tar stream, such as one from Docker."""
     with open(path, "wb") as file, tarfile.open(fileobj=source, mode="r|") as stream:
-        archive = _Archive(file, limit_bytes)
+        archive = _Archive(file, limit_bytes, secrets)
         for info in stream:
             if not archive.has_time():
                 break

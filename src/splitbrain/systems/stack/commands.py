@@ -16,6 +16,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.testbed import Program, Testbed
 from splitbrain.errors import RequestError, UnknownName
+from splitbrain.masking import add_variables
 from splitbrain.substrates.addresses import split_address
 from splitbrain.substrates.tools.keeper import WORKING_DIRECTORY
 from splitbrain.systems.stack.definition import (
@@ -148,7 +149,9 @@ class Commands:
 
     def _environment(self, name: str, node: str) -> dict[str, str]:
         variables = environment_of(self._stack, name)
-        return {key: self._expand(node, text) for key, text in variables.items()}
+        environment = {key: self._expand(node, text) for key, text in variables.items()}
+        add_variables(environment)
+        return environment
 
     def _content(self, node: str, content: str | bytes | Path) -> bytes:
         if isinstance(content, Path):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import re
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
@@ -61,17 +60,13 @@ from splitbrain.checkers.runs.node_crash import last_relevant_line
 from splitbrain.env.tasks import end_tasks, start_task
 from splitbrain.errors import CannotError
 from splitbrain.history.op import NEMESIS, Op, OpType
+from splitbrain.masking import mask
 from splitbrain.nemesis.triggers.call_points import BEFORE, CallPoint
 from splitbrain.results.sweeps import Purpose
 from splitbrain.substrates.proxy import CONNECT, HeldCall, LinkState
 
 _HUNG_S: Final = 30.0
-_PASSWORD: Final = re.compile(r"(://[^/:@\s]*:)[^/@\s]+@")
 _TEXT_MAX: Final = 2000
-
-
-def _without_passwords(text: str) -> str:
-    return _PASSWORD.sub(r"\1***@", text)
 
 
 class Study(NamedTuple):
@@ -334,7 +329,7 @@ class SweepAttempt:
 
     def record(self, process: int, kind: OpType, f: str, value: Any, error: str = "") -> None:
         """Append an event to the history."""
-        error = _without_passwords(error)[:_TEXT_MAX]
+        value, error = mask(value), mask(error)[:_TEXT_MAX]
         self.ops.append(
             Op(
                 index=len(self.ops),
@@ -760,7 +755,7 @@ class SweepAttempt:
             starts = await recovery.failed_starts()
             # If an abandoned program has recovered, the others may only be missing its setup.
             if starts and self._startup.abandoned <= {start.node for start in starts}:
-                line = _without_passwords(starts[0].log_line)
+                line = mask(starts[0].log_line)
                 self.failed_start = starts[0]._replace(log_line=line)
                 for node, exit_code, waited_s, line in starts:
                     value = {"down": True, "exit_code": exit_code, "waited_s": waited_s}

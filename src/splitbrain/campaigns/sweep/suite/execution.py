@@ -21,8 +21,10 @@ from splitbrain.campaigns.sweep.suite.search import Failure, SuiteSearch
 from splitbrain.campaigns.sweep.suite.servers import SuiteServers
 from splitbrain.campaigns.sweep.suite.verdict import OUT_OF_TIME, SuiteVerdict, findings_of
 from splitbrain.checkers.statement import Verdict
+from splitbrain.env.masked_files import mask_files
 from splitbrain.env.signals import Signals
 from splitbrain.errors import CannotError
+from splitbrain.masking import mask
 from splitbrain.results.findings.known import KnownFinding
 from splitbrain.results.runs import fresh_directory, write_bytes
 from splitbrain.results.suite_sweeps import SUITES, SuiteRecord, write_suite, write_suite_junit
@@ -80,6 +82,7 @@ def sweep_suite(request: SuiteRequest, display: Display) -> tuple[Verdict, str]:
         (directory / "logs").mkdir()
     collection, obstacle = Collection({}, {}), ""
     with Signals() as signals, _showing_progress(search, display), ExitStack() as resources:
+        resources.callback(mask_files, directory)
         resources.callback(runner.close)
         resources.callback(signals.ignore)
         try:
@@ -167,4 +170,4 @@ def _store(
     write_bytes(directory / _REPORT, report.encode(errors="backslashreplace"))
     entries.append(Entry(Label.REPORT, str(directory / _REPORT)))
     lines = [visible(sentence), *lay_out(entries, request.form)]
-    return name, "\n".join([*failures, *lines] if request.only else lines)
+    return name, mask("\n".join([*failures, *lines] if request.only else lines))

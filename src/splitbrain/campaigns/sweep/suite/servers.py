@@ -24,6 +24,7 @@ from splitbrain.campaigns.sweep.suite.expected import (
 )
 from splitbrain.contracts.testbed import Journal
 from splitbrain.errors import CannotError, RequestError
+from splitbrain.masking import add_variables
 from splitbrain.runner.catalog import builtin, load
 from splitbrain.substrates.addresses import split_address
 from splitbrain.substrates.real.testbed import HOST
@@ -103,6 +104,7 @@ class LocalServers(StackApplication):
 
     def __init__(self, stack: Stack, expected: Mapping[str, Server]) -> None:
         super().__init__(stack, builtin())
+        add_variables(environment_of(list(expected.values())))
         self._expected = dict(expected)
         self.needs_reset = False
 

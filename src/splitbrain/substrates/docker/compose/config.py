@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from splitbrain.env.install_hints import install_hint
 from splitbrain.errors import NotInstalled, RequestError
+from splitbrain.masking import add_variables
 from splitbrain.substrates.docker.compose import keys
 from splitbrain.substrates.docker.compose.builds import Builds
 
@@ -108,6 +109,9 @@ class Project:
                 complete = _resolve((*self.command, "--profile=*"), files, is_v1=False)
                 everything = complete["services"] | everything
                 config["secrets"] = complete.get("secrets", {})
+        for entry in everything.values():
+            variables = entry.get("environment") or {}
+            add_variables({name: str(value or "") for name, value in variables.items()})
         self.builds = Builds(self.name, everything, everything.keys() - self._entries.keys())
         services = {name: self._service(name, entry) for name, entry in self._entries.items()}
         self.services = {
