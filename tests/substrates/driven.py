@@ -11,8 +11,17 @@ from typing import Any
 import msgspec
 
 from splitbrain.substrates.heal import heal
+from tests.commands.conftest import wait_for
 
 DRIVER = Path(__file__).with_name("driver.py")
+
+
+def watcher_report(run: Path) -> str:
+    """Wait until the watcher has healed a killed run."""
+    log = run / "heal.log"
+    wait_for(lambda: log.exists() and log.read_text(), "the watcher", 200)
+    assert "not cleaned up" not in log.read_text()
+    return log.read_text()
 
 
 class Driven:

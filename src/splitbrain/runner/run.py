@@ -565,14 +565,16 @@ def _follows_interrupt(error: BaseException | None) -> bool:
 def open_journal(directory: Path, label: str) -> Iterator[Journal]:
     """Open the journal of a run on real nodes. On exit, undo any changes that the run left behind."""
     from splitbrain.substrates.heal import heal
-    from splitbrain.substrates.journal import FileJournal
+    from splitbrain.substrates.watcher import WatchedJournal
 
     journal = None
     try:  # a signal may arrive while the journal is being created
         if not user_namespace.has_entered():  # it hides the processes of other runs
             heal()
-        journal = FileJournal(str(directory / "journal.jsonl"), label=label)
+        journal = WatchedJournal(str(directory / "journal.jsonl"), label=label)
         yield journal
     finally:
         if journal is None or not journal.close():
             heal(only=label, own=True)
+        if journal is not None:
+            journal.stop_watcher()

@@ -18,7 +18,7 @@ never identified by process name. They are found as follows:
   an intent that has no ``done`` record.
 
 Nothing else is touched, and in particular no run that is still in progress. Healing is idempotent,
-and it is safe to run two heals concurrently.
+and a heal waits for another that is working on the same run, such as that of the ``watcher``.
 
 Example::
 
@@ -31,10 +31,11 @@ Example::
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -147,13 +148,25 @@ def heal(state: str | None = None, *, only: str | None = None, own: bool = False
         if link.tool_runs and not own:
             report.alive.append(link.label)
             continue
-        if _heal_run(link, report):
-            path.unlink(missing_ok=True)
-            report.healed.append(link.label)
+        with _locked(path):
+            if not path.exists() or _heal_run(link, report):
+                path.unlink(missing_ok=True)
+                report.healed.append(link.label)
         if not own:  # the run was killed before it could do this
             run = Path(link.journal).parent
             mask_files(run.parent if run.name == "cluster" else run)
     return report.build()
+
+
+@contextlib.contextmanager
+def _locked(link_file: Path) -> Iterator[None]:
+    """Wait for any other heal of the run, which may remove the file."""
+    import fcntl  # not available on Windows
+
+    with contextlib.ExitStack() as stack:
+        with contextlib.suppress(OSError):  # the file is gone, or cannot be locked
+            fcntl.flock(stack.enter_context(link_file.open("rb")), fcntl.LOCK_EX)
+        yield
 
 
 def end_labelled(label: str) -> HealReport:

@@ -27,6 +27,7 @@ from splitbrain.substrates.docker.borrowed import make_targets
 from splitbrain.substrates.docker.node import pid_mismatch
 from splitbrain.substrates.docker.substrate import DockerSubstrate, node_names
 from tests.commands.conftest import wait_for
+from tests.substrates.driven import watcher_report
 
 from .conftest import DockerTool, active_faults, faults_file, nemesis_ops
 from .project import KILLED, NODES, OWN_SERVICE, PORT, Project
@@ -158,7 +159,7 @@ def test_cuts_follow_nodes_that_restart_with_a_new_address(project: Project, cas
 @pytest.mark.processes
 @pytest.mark.parametrize("packets", ["host", "container"])
 @pytest.mark.deep
-def test_heal_restores_containers_after_splitbrain_is_killed(
+def test_containers_are_restored_after_splitbrain_is_killed(
     packets: str, project: Project, tool: DockerTool
 ) -> None:
     path = faults_file(tool.directory / "faults.jsonl", *KILLED)
@@ -189,10 +190,9 @@ def test_heal_restores_containers_after_splitbrain_is_killed(
     assert states == ["paused", "running", "exited"], nemesis_ops(store)
     child.kill()
     child.wait()
-    result = tool.call("heal")
-    assert result.returncode == 0, result.stdout + result.stderr
-    assert f"restored container {project.name}_n1_1: resumed" in result.stdout
-    assert f"restored container {project.name}_n3_1: started" in result.stdout
+    report = watcher_report(store)
+    assert f"restored container {project.name}_n1_1: resumed" in report
+    assert f"restored container {project.name}_n3_1: started" in report
     assert tool.links() == []
     project.assert_as_before("n3")
     assert tool.call("heal").stdout == "nothing to heal\n"
@@ -246,8 +246,7 @@ def test_skewed_clocks_are_restored_however_the_run_ends(
         os.kill(tracer_and_vdso()[0], signal.SIGKILL)
         child.kill()
         child.wait()
-        assert hours_ahead("n1") == 1
-        assert "_n1_1: clocks corrected" in tool.call("heal").stdout
+        assert "_n1_1: clocks corrected" in watcher_report(store)
     child.communicate()
     assert hours_ahead("n1") == 0
     assert tracer_and_vdso() == (0, own_vdso().image)
@@ -265,10 +264,11 @@ def test_heal_does_not_touch_containers_that_the_user_has_since_stopped(
     )
     store = tool.run_directory()
     wait_for(lambda: (store / "history.jsonl").exists(), "the run to begin")
-    child.kill()
-    child.wait()
+    child.send_signal(signal.SIGSTOP)
     project.containers["n1"].stop(timeout=1)
     project.containers["n2"].pause()
+    child.kill()
+    child.wait()
     assert tool.call("heal").returncode == 0
     assert [project.state(node) for node in NODES] == ["exited", "paused", "running"]
 

@@ -12,6 +12,7 @@ import pytest
 from splitbrain.substrates.heal import heal
 from splitbrain.substrates.journal import FAIL_AT, FAIL_BEFORE, read_acts
 from splitbrain.substrates.ssh.access import clean_hosts
+from tests.commands.conftest import wait_for
 from tests.substrates.driven import Driven
 
 pytestmark = [pytest.mark.ssh, pytest.mark.timeout(400)]
@@ -56,7 +57,7 @@ def wait_until_rules_are_gone(lab, index: int) -> None:
     raise AssertionError(lab.run_on(index, "iptables -S"))
 
 
-def test_heal_kills_a_paused_node_and_removes_the_run_directories(drive, ssh_home) -> None:
+def test_hosts_kill_a_paused_node_and_heal_removes_the_run_directories(drive, ssh_home) -> None:
     driven = drive("one", "wait")
     driven.wait_ready()
     assert "SPLITBRAIN-IN" in ssh_home.run_on(1, "iptables -S")
@@ -68,7 +69,9 @@ def test_heal_kills_a_paused_node_and_removes_the_run_directories(drive, ssh_hom
     )
     driven.kill()
     wait_until_rules_are_gone(ssh_home, 1)
-    assert " T" in ssh_home.run_on(0, "ps -o comm,stat -C sleep")
+    wait_for(
+        lambda: " T" not in ssh_home.run_on(0, "ps -o comm,stat -C sleep || true"), "the kill"
+    )
     # Do not use ``heal``, which can see the containers' processes and would kill them locally.
     reports, left = clean_hosts(driven.label, driven.acts)
     assert left == ()
@@ -76,7 +79,6 @@ def test_heal_kills_a_paused_node_and_removes_the_run_directories(drive, ssh_hom
         reports[f"{user}@{address}"]
         for user, address in zip(("root", "tester"), ssh_home.addresses, strict=False)
     )
-    assert len(first.ended) == 1, "only the program is killed, and its keeper then exits"
     assert len(first.removed) == len(second.removed) == 1
     assert ssh_home.leftovers() == []
     assert heal(driven.state).healed == (driven.label,)

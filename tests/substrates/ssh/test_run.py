@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
-import os
 import subprocess
 import sys
 import time
 from pathlib import Path
 
 import pytest
+
+from tests.substrates.driven import watcher_report
 
 pytestmark = [
     pytest.mark.ssh,
@@ -70,7 +71,7 @@ def test_a_seeded_bug_is_found(ssh_home, tmp_path) -> None:
 
 @pytest.mark.deep
 @pytest.mark.parametrize("fault", ["partition", "pause"])
-def test_heal_cleans_up_after_a_killed_run(ssh_home, tmp_path, fault: str) -> None:
+def test_a_killed_run_heals_by_itself(ssh_home, tmp_path, fault: str) -> None:
     options = ("--nemesis", fault, "--nemesis-interval", "1", "--time-limit", "200")
     store = tmp_path / "store"
     tool = subprocess.Popen(
@@ -88,14 +89,5 @@ def test_heal_cleans_up_after_a_killed_run(ssh_home, tmp_path, fault: str) -> No
     finally:
         tool.kill()
         tool.wait()
-    assert ssh_home.leftovers() != []
-    result = subprocess.run(
-        [sys.executable, "-m", "splitbrain", "heal"],
-        capture_output=True,
-        text=True,
-        check=False,
-        env=dict(os.environ),
-    )
-    assert result.returncode == 0, result.stdout
-    assert "healed" in result.stdout
+    assert "healed" in watcher_report(store / "latest")
     assert ssh_home.leftovers() == []

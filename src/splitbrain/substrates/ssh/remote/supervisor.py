@@ -16,7 +16,7 @@ object per line::
     < {"push": "end", "incarnation": 1, "code": -9}
 
 It streams the program's log, events and assertions in base64, and reports its exit after the last of
-that output. The supervisor exits when its input closes, but the program keeps running. Each program
+that output. When its input closes, the supervisor kills the program and exits. Each program
 runs under a *keeper* process, through which all of its processes can be paused or killed (see
 ``tools.process_tree``).
 
@@ -419,8 +419,13 @@ def serve(directory: str, label: str, lock_directory: str) -> None:
         request = json.loads(sys.stdin.readline() or "{}")
         send({"n": request.get("n"), "error": message})
         return
+    supervisor = Supervisor(Paths(directory))
     with lock, contextlib.suppress(BrokenPipeError):
-        Supervisor(Paths(directory)).run()
+        try:
+            supervisor.run()
+        finally:
+            if supervisor.program is not None:
+                supervisor.program.tree.kill()
 
 
 def labelled_processes(label: str) -> Iterator[tuple[int, int]]:
