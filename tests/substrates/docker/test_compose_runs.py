@@ -6,6 +6,7 @@ import os
 import socket
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ import pytest
 from splitbrain.errors import NotInstalled
 from splitbrain.substrates.docker.compose.cluster_file import cluster_file
 from splitbrain.substrates.docker.compose.config import _find_compose, unused_files
+from splitbrain.substrates.docker.compose.original import reserved_ports
 from splitbrain.substrates.docker.image import image_tag
 from splitbrain.substrates.docker.options import DockerOptions
 from tests.commands.conftest import wait_for
@@ -178,6 +180,32 @@ def test_clients_that_are_not_confined_do_not_start_beside_the_original(run, fla
         result = run({"db": node(ports=[f"127.0.0.1:{port}:7000"])}, *flags)
     assert result.returncode == 4, result
     assert f"its published port {port} is in use" in result.stderr
+
+
+@pytest.mark.deep
+def test_the_original_cannot_start_beside_clients_that_are_not_confined(tool, run):
+    with socket.create_server(("127.0.0.1", 0)) as server:  # it leaves a port in TIME_WAIT
+        address = server.getsockname()
+        with socket.create_connection(address):
+            server.accept()[0].close()
+    db = node(ports=[f"127.0.0.1:{address[1]}:7000"])
+    history = tool.store / "latest" / "history.jsonl"
+    with ThreadPoolExecutor() as threads:
+        result = threads.submit(
+            run, {"db": db}, "-o", "confine-clients=false", "--time-limit", "10"
+        )
+        wait_for(lambda: history.exists() and "invoke" in history.read_text(), "a client", 200)
+        original = tool.client.containers.create(image_tag(), ["true"], ports={7000: address})
+        try:
+            with pytest.raises(OSError, match="already"):
+                original.start()
+        finally:
+            original.remove(force=True)
+        file = cluster_file(DockerOptions(compose=str(tool.directory / "compose.json")))
+        with reserved_ports(file.project, is_required=True):
+            pass  # as another run of a hunt does
+    assert result.result().returncode == 0, result.result()
+    socket.create_server(address).close()
 
 
 @pytest.fixture

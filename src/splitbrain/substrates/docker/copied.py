@@ -23,6 +23,7 @@ from splitbrain.substrates.docker.borrowed import BorrowedTestbed, Target
 from splitbrain.substrates.docker.compose.client_access import ClientAccess
 from splitbrain.substrates.docker.compose.cluster_file import cluster_file, project_name
 from splitbrain.substrates.docker.compose.container import Container
+from splitbrain.substrates.docker.compose.original import reserved_ports
 from splitbrain.substrates.docker.compose.replica import (
     make_internal_network,
     own_config,
@@ -60,6 +61,7 @@ class CopiedTestbed(BorrowedTestbed, ConfinesClients):
         self._name = project_name(run.label)
         self._ports = ports
         self._act: int | None = None
+        self._reservation = contextlib.ExitStack()
         started = {**run.spec.builtin_options, **DockerOptions.named(compose=self._name)}
         super().__init__(run, DockerOptions.of(started), client, image)
 
@@ -84,9 +86,12 @@ class CopiedTestbed(BorrowedTestbed, ConfinesClients):
         return self._access.command(argv, proxies)
 
     async def reject_original(self, *, has_clients_in_process: bool) -> None:
-        await asyncio.to_thread(
+        if await asyncio.to_thread(
             self._access.reject_original, has_clients_in_process=has_clients_in_process
-        )
+        ):
+            self._reservation.enter_context(
+                reserved_ports(self._file.project, is_required=self._options.confine_clients)
+            )
 
     async def _targets(self) -> Mapping[str, Target]:
         targets = await super()._targets()
@@ -163,6 +168,7 @@ class CopiedTestbed(BorrowedTestbed, ConfinesClients):
             await super()._clean_hosts()
             await self._save_other_logs()
         finally:
+            self._reservation.close()
             _, left = await asyncio.to_thread(remove_labelled, self.run.label, self.engine.url)
             if hasattr(self, "_access"):
                 await asyncio.to_thread(self._access.report_refusals)

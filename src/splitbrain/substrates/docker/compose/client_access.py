@@ -71,11 +71,12 @@ class ClientAccess:
             resolvers=_resolvers(),
         )
 
-    def reject_original(self, *, has_clients_in_process: bool) -> None:
-        """Raise HostError if a client that is not confined could reach the original."""
+    def reject_original(self, *, has_clients_in_process: bool) -> bool:
+        """Return whether a client is not confined. Raise HostError if it could reach the original."""
         reason = "the system's own clients follow any address that a node advertises"
         if has_clients_in_process or (reason := _why_unconfined(is_enabled=self._is_enabled)):
             _original(self._file.project).reject(reason)
+        return bool(reason)
 
     def report_refusals(self) -> None:
         _report(self._file.project, _refusals(self._log))

@@ -1,4 +1,4 @@
-"""Finds what is running of the project of which a test uses a copy."""
+"""Finds what is running of the project of which a test uses a copy, and reserves its ports."""
 
 from __future__ import annotations
 
@@ -96,6 +96,41 @@ class Original:
             if (host and host.strip("[]") in ips) or port in map(str, _public_ports(container)):
                 return f"its container {_name(container)}"
         return ""
+
+
+@contextlib.contextmanager
+def reserved_ports(project: Project, *, is_required: bool) -> Iterator[None]:
+    """Hold the project's published TCP ports, so that the original cannot start to serve them.
+
+    The sockets do not listen, so connections are refused. Other copies can hold the same ports.
+
+    Args:
+        is_required: whether to raise HostError if a port cannot be held.
+    """
+    ports = {port.number for service in project.services.values() for port in service.published}
+    has_ipv6 = socket.has_dualstack_ipv6()
+    with contextlib.ExitStack() as holders:
+        for port in sorted(ports):
+            family = socket.AF_INET6 if has_ipv6 else socket.AF_INET
+            holder = holders.enter_context(socket.socket(family))
+            if has_ipv6:
+                holder.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+            # SO_REUSEADDR ignores connections that have just closed. If it stayed set, it would also
+            # let a server listen at the port.
+            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            try:
+                holder.bind(("", port))
+            except OSError as error:
+                if is_required:
+                    raise HostError(
+                        f"cannot reserve the published port {port} ({error.strerror}), so the "
+                        "clients could reach the original of the Compose project if it starts "
+                        "during the test. Change the port in an override file, or accept the "
+                        "risk with --option confine-clients=false"
+                    ) from None
+            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
+        yield
 
 
 def endpoints_in(directory: str) -> Iterator[str]:
