@@ -54,8 +54,33 @@ if TYPE_CHECKING:
     metavar="NAME",
     help="Also accept requests for this host name, such as that of a reverse proxy. Can be repeated.",
 )
+@click.option(
+    "--certfile",
+    type=click.Path(exists=True, dir_okay=False),
+    metavar="FILE",
+    help="Serve HTTPS with this certificate, in PEM format. An address other than loopback "
+    "requires it, or --unencrypted.",
+)
+@click.option(
+    "--keyfile",
+    type=click.Path(exists=True, dir_okay=False),
+    metavar="FILE",
+    help="Private key of the certificate. Default: the key in --certfile.",
+)
+@click.option(
+    "--unencrypted",
+    is_flag=True,
+    help="Serve plain HTTP to other machines, although anyone on the network can read the token.",
+)
 def command(
-    store: Path, host: str, port: int, token: str, allowed_hosts: tuple[str, ...]
+    store: Path,
+    host: str,
+    port: int,
+    token: str,
+    allowed_hosts: tuple[str, ...],
+    certfile: str | None,
+    keyfile: str | None,
+    unencrypted: bool,
 ) -> None:
     """Serve a web interface for searching, comparing and watching runs.
 
@@ -65,7 +90,7 @@ def command(
 
     need_driver("starlette", "serve")
     need_driver("uvicorn", "serve")
-    from splitbrain.results.serve.server import serve_store
+    from splitbrain.results.serve.server import serve_store, tls_context
     from splitbrain.runner.checking.follower import watch_stored_run
 
     serve_store(
@@ -74,6 +99,8 @@ def command(
         port=port,
         token=token,
         allowed_hosts=allowed_hosts,
+        tls=tls_context(certfile, keyfile),
+        allows_plain_http=unencrypted,
         announce=_announce,
         start_watch=watch_stored_run,
     )

@@ -149,7 +149,11 @@ class Guards:
             response = RedirectResponse(f"{path}?{query}" if query else path, 303)
             # SameSite is lax so that links from other pages work, including sandboxed reports.
             response.set_cookie(
-                self._access.cookie, self._access.key, httponly=True, samesite="lax"
+                self._access.cookie,
+                self._access.key,
+                secure=scope["scheme"] == "https",
+                httponly=True,
+                samesite="lax",
             )
             return response
         if self._access.accepts_key(Request(scope).cookies.get(self._access.cookie, "")):

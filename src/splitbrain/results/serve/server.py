@@ -6,6 +6,7 @@ import errno
 import secrets
 import signal
 import socket
+import ssl
 import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -49,6 +50,8 @@ def serve_store(
     port: int,
     token: str = "",
     allowed_hosts: Sequence[str] = (),
+    tls: ssl.SSLContext | None = None,
+    allows_plain_http: bool = False,
     announce: Callable[[ServerAddress], None],
     start_watch: StartWatch,
 ) -> None:
@@ -61,11 +64,13 @@ def serve_store(
         token: the token that visitors must present. If it is empty, one is generated, unless the
             server is reachable only from this machine.
         allowed_hosts: additional host names for the server, such as that of a proxy.
+        tls: the server's certificate, or None for plain HTTP.
+        allows_plain_http: whether other machines may connect without TLS.
         announce: called with the address once the server is listening.
         start_watch: starts checking a run's registers while its live page is open.
 
     Raises:
-        RequestError: the directory does not exist, or the host cannot be resolved.
+        RequestError: the directory does not exist, the host cannot be resolved, or it requires TLS.
         HostError: the port is in use or not permitted.
     """
     if not store.is_dir():
@@ -74,6 +79,12 @@ def serve_store(
         )
     with _listen(host, port) as listener:
         address, port = listener.getsockname()[:2]
+        if not (tls or allows_plain_http or is_loopback(address)):
+            raise RequestError(
+                f"--host {host} accepts connections from other machines, which would send the "
+                "token unencrypted. Add --certfile FILE and --keyfile FILE, or allow plain HTTP "
+                "with --unencrypted"
+            )
         if allowed_hosts or not is_loopback(address):
             token = token or secrets.token_urlsafe(16)
         machine = socket.gethostname().lower()
@@ -87,17 +98,35 @@ def serve_store(
         )
         host_name = machine if all_addresses else f"[{address}]" if ":" in address else address
         query = f"?{urlencode({TOKEN: token})}" if token else ""
-        announce(
-            ServerAddress(
-                link=f"http://{host_name}:{port}/{query}", all_addresses=all_addresses
-            )
-        )
-        _serve(StoreViews(store, StoreIndex(store), start_watch), access, listener)
+        link = f"{'https' if tls else 'http'}://{host_name}:{port}/{query}"
+        announce(ServerAddress(link=link, all_addresses=all_addresses))
+        _serve(StoreViews(store, StoreIndex(store), start_watch), access, listener, tls)
 
 
-def _serve(views: StoreViews, access: Access, listener: socket.socket) -> None:
+def tls_context(certfile: str | None, keyfile: str | None) -> ssl.SSLContext | None:
+    """Load the server's certificate, if it has one. Raise RequestError if that fails."""
+    if not certfile:
+        if keyfile:
+            raise RequestError("--keyfile requires the certificate. Add --certfile FILE")
+        return None
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    try:
+        context.load_cert_chain(certfile, keyfile)
+    except OSError as error:
+        raise RequestError(
+            f"cannot load --certfile {certfile} with the key in {keyfile or certfile} "
+            f"({error.strerror}). Pass a certificate and its --keyfile in PEM format"
+        ) from error
+    return context
+
+
+def _serve(
+    views: StoreViews, access: Access, listener: socket.socket, tls: ssl.SSLContext | None
+) -> None:
     """Serve until a signal arrives. Uvicorn raises the signal again after shutting down."""
     config = uvicorn_config(application(views, access), grace_s=_GRACE_S)
+    config.load()
+    config.ssl = tls
     index_timer = threading.Timer(_READ_AFTER_S, views.search, ["kind:run"])
     index_timer.daemon = True
     index_timer.start()
