@@ -2,13 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import subprocess
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from unittest.mock import AsyncMock, MagicMock
+from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
 
+from splitbrain import HostError
+from splitbrain.systems.common.side_effects import HEADROOM_BYTES
 from splitbrain.systems.mysql.oracle.launch import server_program
+from tests.certificates import certificate
 from tests.databases.etcd.server import ETCD, MISSING, etcd
 from tests.databases.mysql import test_mariadb, test_oracle
 from tests.databases.postgres import test_server as test_postgres
@@ -42,8 +51,52 @@ def test_publication_of_all_tables_requires_consent(postgres, run):
         connection.execute("CREATE PUBLICATION harmless")
         assert run("postgres", postgres).exit_code == 0
         connection.execute("CREATE PUBLICATION everything FOR ALL TABLES")
-    assert_stopped(run("postgres", postgres), "publication everything")
-    assert run("postgres", postgres, *ALLOW).exit_code == 0
+        try:
+            assert_stopped(run("postgres", postgres), "publication everything")
+            assert run("postgres", postgres, *ALLOW).exit_code == 0
+        finally:
+            connection.execute("DROP PUBLICATION everything")
+
+
+def test_event_trigger_requires_consent(postgres, run):
+    connect = test_postgres.psycopg.connect
+    with connect(postgres, password=test_postgres.PASSWORD, autocommit=True) as connection:
+        connection.execute(
+            "CREATE FUNCTION f() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END';"
+            "CREATE EVENT TRIGGER audit ON ddl_command_end EXECUTE FUNCTION f()"
+        )
+        try:
+            assert_stopped(run("postgres", postgres), "event trigger audit")
+        finally:
+            connection.execute("DROP EVENT TRIGGER audit")
+
+
+@pytest.mark.deep
+def test_mysql_is_used_only_after_its_certificate_and_its_role_are_checked(run, tmp_path):
+    with contextlib.ExitStack() as stack:
+        public = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        public.chmod(0o755)  # the server runs as another user
+        cert, key = certificate(public, "server")
+        servers = []
+        for flags in ((f"--ssl-cert={cert}", f"--ssl-key={key}"), ("--skip-ssl",)):
+            (directory := tmp_path / str(len(servers))).mkdir()
+            servers.append(test_mariadb.Running(directory, *flags))
+            stack.callback(servers[-1].end)
+            servers[-1].wait()
+        for server, mode in zip(servers, ("unverified", "off"), strict=True):
+            url = server.url.replace("127.0.0.1", "127.1")  # not recognized as loopback
+            result = run("mysql", url)
+            assert result.exit_code == 4, result.output
+            assert f"?tls={mode}" in result.stderr
+            assert run("mysql", f"{url}?tls={mode}").exit_code == 0
+        assert run("mysql", f"{servers[0].url}?cafile={cert}").exit_code == 0
+
+        server.ask("CREATE DATABASE shop")
+        server.ask(f"GRANT ALL ON shop.* TO clerk IDENTIFIED BY '{test_mariadb.PASSWORD}'")
+        url = f"mysql://clerk@127.0.0.1:{server.port}/shop"
+        assert_stopped(run("mysql", url), "could not be examined")
+        server.ask("GRANT SLAVE MONITOR ON *.* TO clerk")
+        assert run("mysql", url).exit_code == 0
 
 
 @pytest.mark.deep
@@ -105,6 +158,8 @@ def test_almost_full_redis_requires_consent(run, tmp_path, wait_for):
         wait_for(lambda: b"OK" in subprocess.run(limit, capture_output=True).stdout, "Redis")
         assert_stopped(run("redis", url), "maxmemory")
         assert run("redis", url, *ALLOW).exit_code == 0
+        subprocess.run((*limit[:3], "ACL", "SETUSER", "default", "-info"), check=True)
+        assert_stopped(run("redis", url), "Allow the user to run INFO")
     finally:
         server.process.kill()
         server.process.wait()
@@ -115,6 +170,62 @@ def test_almost_full_etcd_requires_consent(run, tmp_path):
     with etcd(tmp_path / "data", "--quota-backend-bytes=4000000") as address:
         assert_stopped(run("etcd", f"http://{address}"), "quota")
         assert run("etcd", f"http://{address}", *ALLOW).exit_code == 0
+
+
+@pytest.mark.skipif(ETCD is None, reason=MISSING)
+def test_etcd_that_is_compacted_or_has_no_metrics_requires_consent(run, tmp_path, monkeypatch):
+    with etcd(tmp_path / "data") as address:
+        url = f"http://{address}"
+        compaction = Request(f"{url}/v3/kv/compaction", b'{"revision": 1, "physical": true}')
+        build_opener(ProxyHandler({})).open(compaction).close()
+        assert_stopped(run("etcd", url), "has been compacted")
+        monkeypatch.setattr("splitbrain.systems.etcd.existing.metrics_of", lambda *_: {})
+        assert_stopped(run("etcd", url), "/metrics")
+
+
+@pytest.mark.deep
+@pytest.mark.skipif(ETCD is None, reason=MISSING)
+def test_a_long_test_stops_before_it_fills_etcd(run, tmp_path):
+    with etcd(tmp_path / "data", f"--quota-backend-bytes={HEADROOM_BYTES + 60_000}") as address:
+        result = run("etcd", f"http://{address}", "--time-limit", 100, "--rate", 200)
+    assert_stopped(result, "the test was stopped")
+
+
+@pytest.mark.deep
+def test_a_long_test_stops_before_it_fills_redis(run, tmp_path, wait_for):
+    server = test_redis.Server("redis-server", tmp_path, tmp_path)
+    url = f"redis://{server.address}"
+
+    def ask(*command):
+        return subprocess.run(("redis-cli", "-u", url, *command), capture_output=True).stdout
+
+    def fill():
+        wait_for(lambda: int(ask("DBSIZE")), "the test's keys")
+        ask("CONFIG", "SET", "maxmemory", "8mb")
+
+    try:
+        wait_for(lambda: b"PONG" in ask("PING"), "Redis")
+        with ThreadPoolExecutor() as threads:
+            threads.submit(fill)
+            assert_stopped(run("redis", url, "--time-limit", 100), "the test was stopped")
+        assert int(ask("DBSIZE")) == 0
+    finally:
+        server.process.kill()
+        server.process.wait()
+
+
+@pytest.mark.parametrize(("wire_version", "is_allowed"), [(13, False), (13, True), (17, False)])
+def test_sharding_is_enabled_only_if_needed_and_allowed(wire_version, is_allowed):
+    cluster = pytest.importorskip("splitbrain.systems.mongodb.cluster")
+    hello = {"msg": "isdbgrid", "maxWireVersion": wire_version}
+    admin = MagicMock(run=AsyncMock(return_value=hello))
+    create = admin.client().get_default_database().command = AsyncMock()
+    is_refused = wire_version < 17 and not is_allowed
+    refusal = pytest.raises(HostError, match="allow-side-effects")
+    with refusal if is_refused else contextlib.nullcontext():
+        asyncio.run(cluster.create_collection(admin, "", "t", may_enable_sharding=is_allowed))
+    assert create.called != is_refused
+    assert ("enableSharding" in str(admin.run.mock_calls)) == is_allowed
 
 
 @pytest.mark.parametrize(

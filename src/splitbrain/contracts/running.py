@@ -79,6 +79,10 @@ class RunningSystem:
         """Return the servers' settings that could explain an anomaly."""
         return None
 
+    async def capacity_problem(self) -> str:
+        """Return why the test must stop writing to an existing server, or ""."""
+        return ""
+
     def replica_reader(self) -> ReplicaReader | None:
         """Prepare to read single nodes. Call this before the test's sessions are opened."""
         return None

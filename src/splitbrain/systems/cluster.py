@@ -55,6 +55,7 @@ from splitbrain.errors import (
 from splitbrain.systems.client_program.client_adapter import ProgramDeployment, ServedByProgram
 from splitbrain.systems.clients import Prefixed
 from splitbrain.systems.common.sessions import closing, unusable_server
+from splitbrain.systems.common.side_effects import HasCapacity, capacity_problem
 from splitbrain.systems.deployment_calls import DeploymentCalls
 from splitbrain.systems.prefixed_objects import PrefixedObjects
 from splitbrain.systems.programs import program_on, start_programs
@@ -347,6 +348,11 @@ class DeployedCluster(RunningSystem):
         if isinstance(self.deployment, ServerSettings):
             return dict(await self._calls.method("server_settings"))
         return None
+
+    async def capacity_problem(self) -> str:
+        if isinstance(self.deployment, HasCapacity):
+            return await capacity_problem(self.deployment, self._spec)
+        return ""
 
     async def run_routine(
         self, run: Any, name: str, is_probe: bool, arguments: Sequence[str]

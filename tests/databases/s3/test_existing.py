@@ -165,6 +165,21 @@ def test_a_bucket_with_object_lock_is_refused(bucket, certificate, invoke, monke
 
 
 @pytest.mark.processes
+@pytest.mark.processes
+def test_a_bucket_is_checked_for_side_effects(bucket, certificate, invoke, monkeypatch):
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", ACCESS_KEY)
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)
+    # MinIO accepts no rule without a live target, so versioning stands in for one.
+    monkeypatch.setattr("splitbrain.systems.s3.preflight._FORWARDING", {"Status": "versioning"})
+    url = f"https://{bucket.address}/data?region=test-1&cafile={certificate}"
+    command = ("run", "objects", "--system", "s3", "--endpoints", url)
+    assert "allow-side-effects" in invoke(*command).stderr
+    assert_unchanged(bucket)
+    assert (
+        "refused:" not in invoke(*command, "--dry-run", "-o", "allow-side-effects=true").stderr
+    )
+
+
 def test_every_request_works_on_a_virtual_host_behind_another_address(bucket):
     virtual = replace(bucket, host="s3.test", addressing="virtual")
     connection = Connection(virtual, CREDENTIALS, 60, address=f"127.0.0.1:{bucket.port}")

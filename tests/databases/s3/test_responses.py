@@ -15,7 +15,7 @@ from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.s3.bucket import Bucket
 from splitbrain.systems.s3.cleanup import Leftovers, remove_prefix
 from splitbrain.systems.s3.connection import Connection
-from splitbrain.systems.s3.preflight import RemovalProof
+from splitbrain.systems.s3.preflight import RemovalProof, reject_side_effects
 from splitbrain.systems.s3.session import S3Session
 
 CREDENTIALS = Credentials("the-access-key", "the-secret")
@@ -218,6 +218,31 @@ def test_only_a_denial_is_answered_with_a_permission(server, monkeypatch, failur
     message = str(result_of(server, prove, [DENIED, *failures]))
     assert advice in message
     assert "Grant" not in message
+
+
+@pytest.mark.parametrize(
+    ("responses", "problem"),
+    [
+        ([DENIED], "Grant s3:GetBucketObjectLockConfiguration"),
+        ([reply(501), page(), page("<Role>copier</Role>"), page()], "the replication of"),
+        ([*[reply(501)] * 3, page("<EventBridgeConfiguration/>")], "the notifications of"),
+        ([*[reply(501)] * 3, page("<QueueConfiguration/>")], "the notifications of"),
+    ],
+)
+def test_unknown_or_forwarding_settings_require_consent(server, responses, problem):
+    failure = result_of(server, lambda it: reject_side_effects(it._connection), responses)
+    assert problem in str(failure)
+    assert "allow-side-effects" in str(failure)
+
+
+@pytest.mark.parametrize("is_kept", [False, True])
+def test_old_versions_that_cannot_be_listed_are_noticed(server, is_kept):
+    def prove(session):
+        return RemovalProof(session._connection, "run/", Leftovers()).remove_object()
+
+    deletion = [page(), reply(204), VERSION, reply(501), reply(204)]
+    ending = [reply(200), reply(204)] if is_kept else [reply(404), page()]
+    assert ("keeps old versions" in str(result_of(server, prove, deletion + ending))) == is_kept
 
 
 def test_no_upload_begins_unless_it_can_be_aborted(server):

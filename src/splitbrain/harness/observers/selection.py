@@ -10,6 +10,7 @@ from splitbrain.contracts.substrate_capabilities import (
 from splitbrain.harness.observers.assertions import Assertions
 from splitbrain.harness.observers.base import ObservedRun, RunObserver
 from splitbrain.harness.observers.bypasses import Bypasses
+from splitbrain.harness.observers.capacity import Capacity
 from splitbrain.harness.observers.client_check import ClientCheck
 from splitbrain.harness.observers.crashes import Crashes
 from splitbrain.harness.observers.failovers import Failovers
@@ -36,6 +37,8 @@ def observers_of(run: ObservedRun, crashes: Crashes, marks: Marks) -> list[RunOb
         observers.append(Readiness(run, testbed))
     if provides(testbed, WatchesNodes):
         observers.append(NodeEvents(run, testbed))
+    if spec.has_endpoints:
+        observers.append(Capacity(run))
     if spec.traits.controls_endpoints and len(spec.nodes) > 1:
         observers.append(Failovers(run))
     observers += [marks, StuckNodes(run), Bypasses(run)]

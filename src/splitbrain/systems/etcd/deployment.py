@@ -28,6 +28,7 @@ from splitbrain import (
 )
 from splitbrain.systems.common.pods import ROLE_TIMEOUT_S
 from splitbrain.systems.common.sessions import closing
+from splitbrain.systems.common.side_effects import HasCapacity
 from splitbrain.systems.etcd.config import logged_settings
 from splitbrain.systems.etcd.settings import (
     CONFIG_FILE,
@@ -45,7 +46,7 @@ _HEAD_START_S: Final = 3.0
 _STARTUP_LINES: Final = 1000
 
 
-class EtcdDeployment(Deployment):
+class EtcdDeployment(Deployment, HasCapacity):
     routes_connections = True
 
     def __init__(self) -> None:
@@ -90,6 +91,11 @@ class EtcdDeployment(Deployment):
         from splitbrain.systems.etcd.existing import check_members
 
         await check_members(self.spec, self.namespace, self.timeout_s)
+
+    async def almost_full_servers(self) -> dict[str, str]:
+        from splitbrain.systems.etcd.existing import almost_full_members
+
+        return await almost_full_members(self.spec, self.timeout_s)
 
     async def open_session(self, node: str, vocabulary: str) -> Any:
         from splitbrain.systems.etcd.leases import LeaseSession

@@ -7,7 +7,7 @@ the test would report a false anomaly.
 from __future__ import annotations
 
 import asyncio
-import logging
+import contextlib
 from http.client import HTTPException
 from typing import Final
 
@@ -35,9 +35,8 @@ from splitbrain.systems.etcd.metrics import metrics_of
 from splitbrain.systems.etcd.session import end_of
 from splitbrain.systems.etcd.status import cluster_id, version_of
 
-_logger = logging.getLogger(__name__)
-
 _PORT: Final = 2379
+_QUOTA: Final = "etcd_server_quota_backend_bytes"
 _USER: Final = "ETCDCTL_USER"
 """The variable that ``etcdctl`` uses. Its value is NAME or NAME:PASSWORD."""
 
@@ -80,8 +79,8 @@ async def check_members(spec: TestSpec, prefix: str, timeout_s: float) -> None:
     """Log in to every member, and check that they all belong to one cluster.
 
     Raises:
-        HostError: the members belong to different clusters, or a member is too old, is
-            almost full, does not respond or rejects the login.
+        HostError: the members belong to different clusters, or a member is too old, could
+            be harmed, does not respond or rejects the login.
     """
     clusters = {
         await _log_in(endpoint, prefix, timeout_s): endpoint.address
@@ -94,28 +93,54 @@ async def check_members(spec: TestSpec, prefix: str, timeout_s: float) -> None:
         )
     if not allows_side_effects(spec):
         for endpoint in members_of(spec):
-            await _reject_full_member(endpoint, timeout_s)
+            await _reject_risks(endpoint, timeout_s)
 
 
-async def _reject_full_member(endpoint: Endpoint, timeout_s: float) -> None:
+async def _reject_risks(endpoint: Endpoint, timeout_s: float) -> None:
+    metrics = await _metrics_at(endpoint, timeout_s)
+    if _QUOTA not in metrics:
+        risk = "its free space is unknown, because it does not serve /metrics at this address"
+    else:
+        risk = _quota_risk(metrics) or _compaction_risk(metrics)
+    if risk:
+        raise side_effect_error(endpoint.address, risk)
+
+
+async def almost_full_members(spec: TestSpec, timeout_s: float) -> dict[str, str]:
+    members = members_of(spec)
+    metrics = await asyncio.gather(*(_metrics_at(each, timeout_s) for each in members))
+    risks = zip(members, map(_quota_risk, metrics), strict=True)
+    return {member.address: risk for member, risk in risks if risk}
+
+
+async def _metrics_at(endpoint: Endpoint, timeout_s: float) -> dict[str, str]:
+    """Return nothing if the member is down, or its port serves only gRPC."""
     tls = endpoint.tls_context() if endpoint.scheme == "https" else None
-    via = await proxied(endpoint.address)
-    try:
-        metrics = await asyncio.to_thread(metrics_of, endpoint.address, timeout_s, tls, via)
-    except (OSError, HTTPException) as error:  # the port may serve only gRPC
-        if via != endpoint.address:
-            _logger.warning(
-                "splitbrain: warning: cannot check the quota of %s: %r", endpoint.address, error
-            )
-        return
-    quota = float(metrics.get("etcd_server_quota_backend_bytes", 0))
+    with contextlib.suppress(OSError, HTTPException):
+        via = await proxied(endpoint.address)
+        return await asyncio.to_thread(metrics_of, endpoint.address, timeout_s, tls, via)
+    return {}
+
+
+def _quota_risk(metrics: dict[str, str]) -> str:
+    quota = float(metrics.get(_QUOTA, 0))
     size = float(metrics.get("etcd_mvcc_db_total_size_in_bytes", 0))
     if 0 < quota < size + HEADROOM_BYTES:
-        raise side_effect_error(
-            endpoint.address,
+        return (
             f"it uses {size:,.0f} of {quota:,.0f} bytes, and a cluster that exceeds its quota "
-            "rejects writes until its alarm is disarmed. Compact and defragment the member",
+            "rejects writes until its alarm is disarmed. Compact and defragment the member"
         )
+    return ""
+
+
+def _compaction_risk(metrics: dict[str, str]) -> str:
+    """A member does not report its mode of compaction, so any compaction counts."""
+    if float(metrics.get("etcd_debugging_mvcc_compact_revision", 0)) > 0:
+        return (
+            "its history has been compacted before. If it keeps a fixed number of revisions, the "
+            "test's writes displace those of your keys. Use a cluster that nothing else uses"
+        )
+    return ""
 
 
 async def _log_in(endpoint: Endpoint, prefix: str, timeout_s: float) -> int:

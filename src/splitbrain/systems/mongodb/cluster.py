@@ -12,6 +12,7 @@ from typing import Any, Final
 from bson import Int64
 
 from splitbrain import Definite, HostError, Setting, Testbed, TestSpec, Undetermined
+from splitbrain.systems.common.side_effects import side_effect_error
 from splitbrain.systems.mongodb.driver import Admin, reading, writing
 from splitbrain.systems.mongodb.servers import (
     CONFIG,
@@ -29,6 +30,7 @@ _TIMEOUTS: Final = {
 }
 """These are much shorter than the defaults, so that a short test has many failovers."""
 _CHUNKS: Final = 8
+_WIRE_VERSION_6_0: Final = 17
 _POLL_S: Final = 0.05
 _REPLICATION_S: Final = 10.0
 _HELLO_S: Final = 0.7
@@ -48,24 +50,35 @@ async def is_router(admin: Admin, address: str) -> bool:
     return bool((await admin.run(address, "isMaster")).get("msg") == "isdbgrid")
 
 
-async def create_collection(admin: Admin, address: str, name: str) -> None:
+async def create_collection(
+    admin: Admin, address: str, name: str, *, may_enable_sharding: bool
+) -> None:
     """Create a collection. In a sharded cluster, distribute it by the hash of its keys.
 
     Raises:
-        HostError: the server is neither a mongos nor a member of a replica set.
+        HostError: the server is neither a mongos nor a member of a replica set, or its database
+            would have to be changed.
     """
-    is_sharded = await is_router(admin, address)
-    if not is_sharded and "setName" not in await admin.run(address, "isMaster"):
+    is_sharded, hello = await is_router(admin, address), await admin.run(address, "isMaster")
+    if not is_sharded and "setName" not in hello:
         raise HostError(
             f"the server at {address} is a standalone server, which has no transactions or "
             "linearizable reads. Pass a replica set or mongos routers to --endpoints"
         )
     database = admin.client(address).get_default_database(DATABASE)
+    must_enable_sharding = is_sharded and hello["maxWireVersion"] < _WIRE_VERSION_6_0
+    if must_enable_sharding and not may_enable_sharding:
+        raise side_effect_error(
+            address,
+            f"before MongoDB 6.0, it must run enableSharding on the database {database.name}, "
+            "which cannot be undone",
+        )
     with _ignoring("NamespaceExists"), writing():
         await database.command("create", name, writeConcern=_MAJORITY)
-    if is_sharded:
+    if must_enable_sharding:
         with _ignoring("AlreadyInitialized"):
             await admin.run(address, "enableSharding", database.name)
+    if is_sharded:
         await admin.run(
             address, "shardCollection", database[name].full_name, key={"_id": "hashed"}
         )

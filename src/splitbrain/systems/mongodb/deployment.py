@@ -20,6 +20,7 @@ from splitbrain import (
 )
 from splitbrain.systems.common.options import require_own_single_server
 from splitbrain.systems.common.saved_states import SavedStates
+from splitbrain.systems.common.side_effects import allows_side_effects
 from splitbrain.systems.mongodb.settings import MongoOptions, Settings
 
 if TYPE_CHECKING:
@@ -123,7 +124,10 @@ class MongoDBDeployment(Deployment, SavedStates):
                 raise Definite("no-primary")
             address = self._cluster.client_address(primaries[0])
         self._is_sharded = await is_router(self._admin, address)
-        await create_collection(self._admin, address, self.namespace)
+        may_change = not self.spec.has_endpoints or allows_side_effects(self.spec)
+        await create_collection(
+            self._admin, address, self.namespace, may_enable_sharding=may_change
+        )
         others: Iterable[str] = Endpoint.addresses(self.spec)[1:]
         if self.spec.traits.relays_clients:
             others = {await self._admin_address(node) for node in self.spec.nodes}

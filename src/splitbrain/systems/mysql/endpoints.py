@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 import ssl
 from collections.abc import Mapping
 from typing import Final, Literal
@@ -13,7 +14,7 @@ from splitbrain.systems.common.sessions import secret_of
 
 _SCHEMES: Final = {"mysql": 3306, "mariadb": 3306}
 _FILES: Final = ("cafile", "certfile", "keyfile")
-_TLS: Final = ("on", "off")
+_TLS: Final = ("on", "unverified", "off")
 
 
 class MysqlServer(msgspec.Struct, frozen=True, kw_only=True):
@@ -62,19 +63,25 @@ def _server(endpoint: Endpoint) -> MysqlServer:
         if name not in ("tls", *_FILES) or (name == "tls" and value not in _TLS):
             raise RequestError(
                 f"unknown URL option {name}={value} in --endpoints {endpoint.address}: "
-                f"expected tls=on, tls=off, {', '.join(_FILES)}",
+                f"expected tls=on, tls=off, tls=unverified, {', '.join(_FILES)}",
                 setting="endpoints",
             )
-    verified = options.get("tls") == "on" or any(name in options for name in _FILES)
+    mode = options.get("tls", "unverified" if _is_loopback(endpoint.host) else "on")
+    tls: ssl.SSLContext | Literal[False] | None = False if mode == "off" else None
+    if mode == "on" or any(name in options for name in _FILES):
+        tls = endpoint.tls_context()
     return MysqlServer(
         host=endpoint.host,
         port=endpoint.port,
         user=endpoint.user,
         password=secret_of("MYSQL_PWD"),
         database=endpoint.path,
-        tls=endpoint.tls_context()
-        if verified
-        else False
-        if options.get("tls") == "off"
-        else None,
+        tls=tls,
     )
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 import pymysql
-from pymysql.constants import CLIENT
+from pymysql.constants import CLIENT, CR
 
 from splitbrain import CallThread, Definite, Dialect, Undetermined
 from splitbrain.systems.common.sessions import routed
@@ -93,6 +93,7 @@ _GROUP_VIEW: Final = """SELECT view_id FROM performance_schema.replication_group
 """Returns an identifier of the group's membership, or no row if the member may be leaving."""
 _LOCK_WAIT: Final = "SHOW VARIABLES LIKE 'innodb_lock_wait_timeout'"
 _ROLLED_BACK_BY_GROUP: Final = 3101
+_NO_TLS: Final = "the server does not offer TLS"
 
 
 def outcome(error: pymysql.Error) -> Definite | Undetermined:
@@ -161,6 +162,20 @@ IN_DATABASE: Final = msgspec.structs.replace(
 """The dialect for creating the table in an existing database."""
 
 
+class _DriverConnection(pymysql.Connection):
+    """Older versions of PyMySQL log in without TLS if the server does not offer it."""
+
+    def __init__(self, **settings: Any) -> None:
+        self._requires_tls = bool(settings["ssl"])
+        super().__init__(**settings)
+
+    def _request_authentication(self) -> None:
+        driver: Any = super()
+        if self._requires_tls and not self.server_capabilities & CLIENT.SSL:  # type: ignore[attr-defined]
+            raise pymysql.OperationalError(CR.CR_SSL_CONNECTION_ERROR, _NO_TLS)
+        driver._request_authentication()
+
+
 class Connection:
     """Implements ``sql.session.Connection``, with its own thread and a timeout for each statement.
 
@@ -191,7 +206,7 @@ class Connection:
         address = await routed(server.host, server.port)
         thread = CallThread()
         create = functools.partial(
-            pymysql.connect,
+            _DriverConnection,
             host=server.host,
             port=server.port,
             user=server.user or None,
@@ -338,5 +353,10 @@ def _connection_error(error: pymysql.Error | OSError) -> Definite:
         "check that the server is running, and that the address, user and database are correct"
     )
     if "CERTIFICATE_VERIFY_FAILED" in failure.detail:
-        remedy = "add the CA certificate to the URL with ?cafile=ca.pem"
+        remedy = (
+            "add the CA certificate to the URL with ?cafile=ca.pem, or accept any certificate "
+            "with ?tls=unverified"
+        )
+    elif _NO_TLS in failure.detail:
+        remedy = "to log in without encryption, add ?tls=off to the URL"
     return Definite("no-connection", f"{failure.detail}; {remedy}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -22,7 +23,7 @@ from splitbrain import (
 )
 from splitbrain.systems.common.pods import ROLE_TIMEOUT_S, has_existing_replicas
 from splitbrain.systems.common.sessions import closing
-from splitbrain.systems.common.side_effects import allows_side_effects
+from splitbrain.systems.common.side_effects import HasCapacity, allows_side_effects
 from splitbrain.systems.redis.options import RedisOptions, unless_older_than
 
 if TYPE_CHECKING:
@@ -36,7 +37,7 @@ _NOT_READ_BACK: Final = ("requirepass", "masterauth", "dir", "replicaof")
 _UNITS: Final = {"k": 10**3, "m": 10**6, "g": 10**9}
 
 
-class RedisDeployment(Deployment):
+class RedisDeployment(Deployment, HasCapacity):
     """What all topologies share. A subclass determines which started server a client uses."""
 
     routes_connections = True
@@ -246,6 +247,16 @@ class RedisDeployment(Deployment):
                     f"a value written to {endpoint.address} is not visible at "
                     f"{first.address}. All addresses in --endpoints must serve the same data."
                 )
+
+    async def almost_full_servers(self) -> dict[str, str]:
+        from splitbrain.systems.redis.existing import memory_risk
+
+        first, risks = self._first_endpoint(), {}
+        for address in await self._primary_addresses(first):
+            with contextlib.suppress(Definite, Undetermined):
+                if risk := await memory_risk(first, address, self._admin_timeout_s):
+                    risks[address] = risk
+        return risks
 
     async def _primary_addresses(self, endpoint: Endpoint) -> set[str]:
         if has_existing_replicas(self.spec):  # any of them can become the primary

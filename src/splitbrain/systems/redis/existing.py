@@ -78,12 +78,23 @@ async def info_at(endpoint: Endpoint, address: str, section: str, timeout_s: flo
     return reply if isinstance(reply, bytes) else b""
 
 
-async def reject_full_server(endpoint: Endpoint, address: str, timeout_s: float) -> None:
+async def memory_risk(endpoint: Endpoint, address: str, timeout_s: float) -> str | None:
+    """Describe the risk if the server is almost full. Return None if it does not disclose that."""
     info = info_of(await info_at(endpoint, address, "memory", timeout_s))
-    limit, used = (int(info.get(name, 0)) for name in ("maxmemory", "used_memory"))
+    if "used_memory" not in info:
+        return None
+    limit, used = int(info.get("maxmemory", 0)), int(info["used_memory"])
     if 0 < limit < used + HEADROOM_BYTES:
-        raise side_effect_error(
-            address,
+        return (
             f"it uses {used:,} of {limit:,} bytes, so the test's keys could make it evict "
-            "other keys or reject writes. Raise maxmemory",
+            "other keys or reject writes. Raise maxmemory"
         )
+    return ""
+
+
+async def reject_full_server(endpoint: Endpoint, address: str, timeout_s: float) -> None:
+    risk = await memory_risk(endpoint, address, timeout_s)
+    if risk is None:
+        risk = "its free memory is unknown. Allow the user to run INFO"
+    if risk:
+        raise side_effect_error(address, risk)

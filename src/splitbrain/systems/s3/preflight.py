@@ -1,4 +1,4 @@
-"""Proves that a run can remove its data from an existing bucket, before it writes that data.
+"""Proves that a run can remove its data from an existing bucket, and that it goes nowhere else.
 
 The steps are ordered by what a failure leaves behind: reads, deletions of things that do not exist,
 and finally one small object and one empty upload.
@@ -11,6 +11,7 @@ import logging
 from typing import TYPE_CHECKING, Any, Final
 
 from splitbrain import Definite, HostError, Undetermined
+from splitbrain.systems.common.side_effects import side_effect_error
 
 if TYPE_CHECKING:
     from splitbrain.systems.s3.cleanup import Leftovers
@@ -21,6 +22,21 @@ _logger = logging.getLogger(__name__)
 _DENIALS: Final = ("AccessDenied", "http-403")
 _PAUSES_S: Final = (0.0, 0.5, 1.5, 3.0)
 """A deletion that takes effect late is an anomaly for the workload to report."""
+_SETTINGS: Final = {
+    "get_object_lock_configuration": "GetBucketObjectLockConfiguration",
+    "get_bucket_versioning": "GetBucketVersioning",
+    "get_bucket_replication": "GetReplicationConfiguration",
+    "get_bucket_notification_configuration": "GetBucketNotification",
+}
+"""The requests that read a bucket's settings, with their permissions."""
+_FORWARDING: Final = {
+    "ReplicationConfiguration": "replication",
+    "TopicConfigurations": "notifications",
+    "QueueConfigurations": "notifications",
+    "LambdaFunctionConfigurations": "notifications",
+    "EventBridgeConfiguration": "notifications",
+}
+"""The settings that pass changes on to other services."""
 
 
 def transient_remedy(code: str) -> str | None:
@@ -32,6 +48,30 @@ def transient_remedy(code: str) -> str | None:
     if code in ("timeout", "connection-failed", "incomplete-body"):
         return "Check the URL, and that the server is running and reachable"
     return None
+
+
+async def reject_side_effects(connection: Connection) -> None:
+    """Raise HostError unless the bucket's settings are readable, and forward no changes."""
+    bucket, settings = connection.bucket, dict[str, Any]()
+    for method, permission in _SETTINGS.items():
+        try:
+            settings |= await connection.request_patiently(method)
+        except Definite as error:  # any other error means that there is no such setting
+            is_denied = error.code in _DENIALS
+            if (
+                remedy := f"Grant s3:{permission}"
+                if is_denied
+                else transient_remedy(error.code)
+            ):
+                risk = f"the settings of the bucket {bucket.name} are unknown ({error})"
+                raise side_effect_error(bucket.address, f"{risk}. {remedy}") from error
+    for name, feature in _FORWARDING.items():
+        if name in settings and (settings[name] or name == "EventBridgeConfiguration"):
+            raise side_effect_error(
+                bucket.address,
+                f"the {feature} of the bucket {bucket.name} would pass the test's objects on to "
+                "other services. Use another bucket",
+            )
 
 
 class RemovalProof:
@@ -67,6 +107,8 @@ class RemovalProof:
         )
         if not await self._delete_version(self._probe, written):
             await self._delete(self._probe)
+            if version := written.get("VersionId"):
+                await self._reject_unlisted_version(version)
         for pause_s in _PAUSES_S:
             await asyncio.sleep(pause_s)
             listing = await self._attempt("list_objects_v2", Prefix=self._prefix)
@@ -77,6 +119,15 @@ class RemovalProof:
         raise self._refusal(
             f"{self._probe} still exists after its deletion", "Use another bucket"
         )
+
+    async def _reject_unlisted_version(self, version: str) -> None:
+        """The server cannot list versions, so the cleanup would not find any that it keeps."""
+        if await self._attempt("head_object", Key=self._probe, VersionId=version):
+            await self._error_of("delete_object", Key=self._probe, VersionId=version)
+            raise self._refusal(
+                "the server keeps old versions, but cannot list them",
+                "Use a bucket without versioning",
+            )
 
     async def remove_upload(self) -> None:
         """Without the permissions to remove uploads, the run continues and begins none."""

@@ -23,9 +23,10 @@ from splitbrain import (
 )
 from splitbrain.systems.common.options import reject_server_options
 from splitbrain.systems.common.sessions import closing
+from splitbrain.systems.common.side_effects import allows_side_effects
 from splitbrain.systems.s3.bucket import Bucket, existing_buckets
 from splitbrain.systems.s3.cleanup import Leftovers, remove_prefix
-from splitbrain.systems.s3.preflight import RemovalProof, transient_remedy
+from splitbrain.systems.s3.preflight import RemovalProof, reject_side_effects, transient_remedy
 from splitbrain.systems.s3.session import S3Session
 
 if TYPE_CHECKING:
@@ -100,7 +101,7 @@ class S3Deployment(
             bucket = self._existing[url] = replace(given, region=given.region or region)
             self._routes[bucket.address] = await proxied(bucket.address)
             async with closing(self._connect(bucket)) as connection:
-                await _inspect(connection, self._prefix())
+                await _inspect(connection, self._prefix(), self.spec)
 
     async def create_namespace(self) -> None:
         """Confirm that the run can delete what it writes."""
@@ -131,7 +132,7 @@ class S3Deployment(
         return str(response["ResponseMetadata"]["HTTPHeaders"].get("server", ""))
 
 
-async def _inspect(connection: Connection, prefix: str) -> None:
+async def _inspect(connection: Connection, prefix: str, spec: TestSpec) -> None:
     """Raise HostError if reads show that the bucket is unusable."""
     bucket = connection.bucket
     try:
@@ -151,6 +152,8 @@ async def _inspect(connection: Connection, prefix: str) -> None:
             f"{str(error).rstrip('.')}. {remedy}."
         ) from error
     await RemovalProof(connection, prefix, Leftovers()).inspect()
+    if not allows_side_effects(spec):
+        await reject_side_effects(connection)
 
 
 async def removal_forecast(spec: TestSpec) -> str:
@@ -163,11 +166,11 @@ async def removal_forecast(spec: TestSpec) -> str:
         credentials, region = find_credentials(bucket.profile)
         bucket = replace(bucket, region=bucket.region or region)
         async with closing(Connection(bucket, credentials, _SETUP_TIMEOUT_S)) as connection:
-            await _inspect(connection, f"{bucket.directory}splitbrain_dry-run/")
+            await _inspect(connection, f"{bucket.directory}splitbrain_dry-run/", spec)
     except (HostError, RequestError) as error:
         return f"the run would be refused: {error}"
     return (
-        f"no readable setting of the bucket {bucket.name} prevents the cleanup. The run will "
+        f"no setting of the bucket {bucket.name} prevents the cleanup. The run will "
         "first write one small object, and is refused if it cannot delete it"
     )
 

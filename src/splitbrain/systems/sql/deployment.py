@@ -157,7 +157,7 @@ class SqlDeployment(Deployment[S]):
                     partial(self.connect_for_writes, node), self.__layout.variant
                 )
             except (Definite, Undetermined) as error:
-                risk = f"its replication could not be examined ({error.detail})"
+                risk = f"its replication could not be examined ({error.detail.rstrip('.')})"
             if risk:
                 raise side_effect_error(address, risk)
 

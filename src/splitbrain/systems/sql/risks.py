@@ -1,9 +1,10 @@
-"""Finds the ways in which a test could stop the replication of an existing SQL server.
+"""Finds the ways in which a test could harm an existing SQL server, or what is connected to it.
 
 A test creates a table and writes to it. That is unsafe if a PostgreSQL publication includes all
 tables, if a MySQL replica accepts the writes, or if a multi-primary group receives savepoints.
-Dropping the table afterwards does not repair the replication. A query that the server rejects is
-taken as no evidence of a risk, because each product supports only some of the queries.
+Dropping the table afterwards does not repair the replication. Event triggers and logical slots pass the
+table on to other programs. A query that the server does not support is no evidence of a risk,
+because each product supports only some of the queries.
 """
 
 from __future__ import annotations
@@ -21,7 +22,23 @@ from splitbrain.systems.sql.variants import Variant
 _Rows = Sequence[Sequence[Any]]
 _Query = Callable[[str], Awaitable[_Rows]]
 
-_PUBLICATIONS: Final = "SELECT pubname FROM pg_catalog.pg_publication WHERE puballtables"
+_POSTGRES_RISKS: Final = {
+    "SELECT pubname FROM pg_catalog.pg_publication WHERE puballtables": (
+        "the publication {} is FOR ALL TABLES, so it would include the test's table. A "
+        "subscriber without that table stops replicating, even after the table is dropped. "
+        "Use a database without such a publication"
+    ),
+    "SELECT evtname FROM pg_catalog.pg_event_trigger WHERE evtenabled IN ('O', 'A')": (
+        "creating or dropping the test's table can fire the event trigger {}. Use a database "
+        "without event triggers"
+    ),
+    # pgoutput decodes only the tables of a publication.
+    "SELECT slot_name FROM pg_catalog.pg_replication_slots "
+    "WHERE database = current_database() AND plugin <> 'pgoutput'": (
+        "the logical slot {} would pass the test's rows to its consumer. Use a database "
+        "without such a slot"
+    ),
+}
 _VARIABLES: Final = (
     "SHOW GLOBAL VARIABLES WHERE variable_name IN ('read_only', 'super_read_only', "
     "'group_replication_single_primary_mode')"
@@ -37,6 +54,8 @@ _IGNORES_READ_ONLY: Final = re.compile(
     r"(ALL PRIVILEGES|SUPER|READ_ONLY ADMIN|CONNECTION_ADMIN).* ON \*\.\*"
 )
 _NO_RESPONSE: Final = ("timeout", "connection-lost")
+_DENIAL: Final = re.compile(r"\b(1227|42501)\b|permission denied")
+"""How MySQL and PostgreSQL report a missing privilege, through any driver."""
 
 
 async def risk_of(connect: Callable[[], Awaitable[Connection]], variant: Variant) -> str:
@@ -45,17 +64,17 @@ async def risk_of(connect: Callable[[], Awaitable[Connection]], variant: Variant
     The server is identified by its version, so that the dialects of plugins are also covered.
 
     Raises:
-        Definite: the server is unreachable.
+        Definite: the server is unreachable, or denies a query.
         Undetermined: the server did not respond to a query.
     """
 
     async def query(statement: str) -> _Rows:
-        """Return no rows if the server rejects the statement, which may end the connection."""
+        """Return no rows if the server does not support the statement, which may end the connection."""
         async with closing(await connect()) as connection:
             try:
                 return (await connection.ask(statement)).rows
             except (Definite, Undetermined) as error:
-                if error.code in _NO_RESPONSE:
+                if error.code in _NO_RESPONSE or _DENIAL.search(error.detail):
                     raise
                 return ()
 
@@ -68,13 +87,9 @@ async def risk_of(connect: Callable[[], Awaitable[Connection]], variant: Variant
 
 
 async def _postgres_risk(query: _Query) -> str:
-    if publications := await query(_PUBLICATIONS):
-        (name,) = publications[0]
-        return (
-            f"the publication {name} is FOR ALL TABLES, so it would include the test's table. A "
-            "subscriber without that table stops replicating, even after the table is dropped. "
-            "Use a database without such a publication"
-        )
+    for statement, risk in _POSTGRES_RISKS.items():
+        if rows := await query(statement):
+            return risk.format(rows[0][0])
     return ""
 
 
