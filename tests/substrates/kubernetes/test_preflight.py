@@ -48,11 +48,30 @@ def test_data_beside_a_persistent_volume_is_never_discarded(
     faults = [f"--nemesis={name}" for name in ("kill", "delete", "evict", "restart")]
     for flag in (*faults, f"--faults={schedule}"):
         assert "kubernetes.disposable" in command(*run, flag, exit_code=4)
-    assert "discards the data" in command(*run, "--nemesis=all", "--dry-run")
+    assert "could discard the data" in command(*run, "--nemesis=all", "--dry-run")
     assert "kubernetes.disposable" in command(*run, "--nemesis=all", "--nemesis-interval=2")
     assert "precious" in redis.kubectl(*client, "get", "customer")
     command(*run, f"--faults={schedule}", "--option=kubernetes.disposable=true", exit_code=1)
     assert "precious" not in redis.kubectl(*client, "get", "customer")
+
+
+def test_data_outside_a_volume_that_is_in_use_is_never_discarded(beacons):
+    def plan():
+        return command("run", "register", *beacons.flags(nemesis="all"), "--dry-run")
+
+    script = "import os, time; os.open({!r}, os.O_CREAT | os.O_RDWR); {}; os.fork() or time.sleep(600)"
+    start = ("exec", "beacon-0", "--", "sh", "-c", 'python3 -c "$0" >/dev/null 2>&1')
+    beacons.kubectl(*start, script.format("/tmp/gone", "os.unlink('/tmp/gone')"))
+    assert "could discard" not in plan()
+    beacons.kubectl(*start, script.format("/tmp/orders", "pass"))
+    assert "writes to a file outside its volumes" in plan()
+
+
+def test_helpers_require_consent(beacons, namespace_name, tmp_path):
+    options = {"kubernetes.helper-namespace": namespace_name("helpers")}
+    beacons.run(tmp_path, options=options, time_limit=1)  # the relay creates the namespace
+    with pytest.raises(HostError, match=r"kubernetes\.privileged=true"):
+        beacons.run(tmp_path, nemesis="pause", options=options, **BRIEF)
 
 
 def test_a_patch_adapts_the_pods_that_a_dry_run_reports(beacons, namespace_name, tmp_path):

@@ -58,12 +58,18 @@ def container(*volumes, name="db", read_only=False, **fields):
     return {"name": name, "volumeMounts": mounts, **fields}
 
 
-def storage(containers, usage=(), **options):
+def storage(containers, usage=None, **options):
+    """By default, each container uses its first volume."""
     names = {"data", *(mount["name"] for each in containers for mount in each["volumeMounts"])}
+    used = {}
+    for each in containers:
+        paths = [mount["mountPath"] for mount in each["volumeMounts"]]
+        used |= {(each["name"], path): [path] == paths[:1] for path in ("/", *paths)}
+    used |= {("db", f"/{volume}"): is_used for volume, is_used in (usage or {}).items()}
     return Storage(
         pod(containers=containers, volumes=[{"name": it, **VOLUMES[it]} for it in names]),
         KubernetesOptions(**options),
-        {("db", f"/{volume}"): is_used for volume, is_used in dict(usage).items()},
+        {key: is_used for key, is_used in used.items() if is_used is not None},
     )
 
 
@@ -78,6 +84,10 @@ def storage(containers, usage=(), **options):
         ([container("frozen", "settings", "file", "untyped")], {}, "kill delete"),
         ([container("untyped")], {"usage": {"untyped": True}}, ""),
         ([container("data")], {"usage": {"data": False}}, "kill delete"),
+        ([container("data")], {"usage": {"data": None}}, "kill delete"),
+        ([container("data", "scratch")], {"usage": {"scratch": None}}, "kill delete"),
+        ([container("data")], {"usage": {"": True}}, "kill delete"),
+        ([container("data")], {"usage": {"": None, "data": None}, "data_volume": "data"}, ""),
         ([container("data", "scratch")], {"usage": {"data": True, "scratch": True}}, "delete"),
         ([container("data", "scratch")], {"data_volume": "scratch"}, "delete"),
         ([container(), container("data", name="backup")], {}, "kill delete"),
@@ -99,14 +109,20 @@ def test_faults_that_would_discard_data_require_disposable_pods(containers, sett
         assert not rule(storage(containers, **settings, disposable=True))
 
 
-def test_kills_alone_never_delete_an_empty_dir():
-    with_empty_dir = storage([container("data", "scratch")])
-    kills = splitbrain.TestSpec(workload="set", nemesis=("kill",))
-    deletions = splitbrain.TestSpec(workload="set", nemesis=("kill", "delete"))
-    assert storage([container("data")]).is_deleted_in_back_off(kills)
-    assert not with_empty_dir.is_deleted_in_back_off(kills)
-    assert with_empty_dir.is_deleted_in_back_off(deletions)
-    assert not storage([container("scratch")], back_off="replace").is_deleted_in_back_off(kills)
+@pytest.mark.parametrize(
+    ("volume", "faults", "back_off", "is_deleted"),
+    [
+        ("data", ("kill",), "auto", False),
+        ("data", ("kill", "delete"), "auto", True),
+        ("data", ("kill", "delete"), "wait", False),
+        ("data", ("kill",), "replace", True),
+        ("scratch", ("kill",), "replace", False),
+    ],
+)
+def test_a_killed_pod_is_deleted_only_on_request(volume, faults, back_off, is_deleted):
+    options = {"kubernetes.back-off": back_off}
+    spec = splitbrain.TestSpec(workload="set", nemesis=faults, options=options)
+    assert storage([container(volume)]).is_deleted_in_back_off(spec) == is_deleted
 
 
 def test_nodes_have_names_that_outlast_their_pods():

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -12,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain import HostError, RequestError
+from tests.substrates.driven import watcher_report
 from tests.substrates.kubernetes.beacons import NODES
 from tests.substrates.kubernetes.cluster import wait_until
 
@@ -59,7 +61,7 @@ def run_with_active_faults(beacons, helpers, tmp_path, kubeconfig, *later):
         option=f"kubernetes.helper-namespace={helpers}",
     )
     environment = {**os.environ, "KUBECONFIG": str(kubeconfig)}
-    command = [*SPLITBRAIN, "run", "register", *flags]
+    command = [*SPLITBRAIN, "run", "register", *flags, "--option=kubernetes.privileged=true"]
     with subprocess.Popen(
         command, env=environment, stderr=subprocess.PIPE, text=True
     ) as process:
@@ -73,11 +75,11 @@ def run_with_active_faults(beacons, helpers, tmp_path, kubeconfig, *later):
 
 
 def kill_splitbrain(process):
-    """Kill the command and the child in which it runs the test, but none of their kubectls."""
+    """Kill the command and the child in which it runs the test, but no kubectl and no watcher."""
     children = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()
     for pid in (process.pid, *map(int, children)):
         with contextlib.suppress(ProcessLookupError, FileNotFoundError):
-            if b"kubectl" not in Path(f"/proc/{pid}/cmdline").read_bytes():
+            if not re.search(b"kubectl|watcher", Path(f"/proc/{pid}/cmdline").read_bytes()):
                 os.kill(pid, signal.SIGKILL)
     process.wait()
 
@@ -95,7 +97,7 @@ def test_faults_end_by_themselves(beacons, helpers, tmp_path, death):
         else:
             forwarder.freeze()
         wait_until(
-            lambda: set(own_pods(cluster, helpers).values()) == {"Succeeded"}, "the helpers"
+            lambda: set(own_pods(cluster, helpers).values()) <= {"Succeeded"}, "the helpers"
         )
         print(f"the helpers had ended {time.monotonic() - began:.1f} s after the {death}")
         assert beacons.with_rules() == beacons.paused() == []
@@ -121,7 +123,7 @@ def test_nothing_remains_after_a_kill_during_a_replacement(beacons, helpers, tmp
         began = time.monotonic()
         kill_splitbrain(process)
     beacons.kubectl(*patch, '{"metadata": {"finalizers": null}}')
-    wait_until(lambda: set(own_pods(cluster, helpers).values()) == {"Succeeded"}, "the helpers")
+    wait_until(lambda: set(own_pods(cluster, helpers).values()) <= {"Succeeded"}, "the helpers")
     print(f"the helpers had ended {time.monotonic() - began:.1f} s after the kill")
     beacons.wait_until_ready()
     assert beacons.with_rules() == beacons.paused() == []
@@ -145,7 +147,8 @@ def test_an_unnamed_context_must_be_confirmed(beacons, tmp_path):
         assert (tmp_path / "latest").exists() == (exit_code == 0)
 
 
-def test_heal_removes_what_killed_helpers_have_left(beacons, helpers, tmp_path):
+@pytest.mark.parametrize("survives", [False, True])
+def test_what_killed_helpers_have_left_is_removed(beacons, helpers, tmp_path, survives):
     cluster = beacons.cluster
     with run_with_active_faults(beacons, helpers, tmp_path, cluster.kubeconfig) as process:
         pids = [
@@ -155,12 +158,14 @@ def test_heal_removes_what_killed_helpers_have_left(beacons, helpers, tmp_path):
         ]
         for pid in pids:  # so that none of them can react to the death of another
             os.kill(pid, signal.SIGSTOP)
-        kill_splitbrain(process)
+        if not survives:
+            kill_splitbrain(process)
         for pid in reversed(pids):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-    assert (beacons.with_rules(), beacons.paused()) == (list(NODES), ["beacon-1"])
-    assert "restored pod beacon-1" in splitbrain("heal")
+        process.communicate()
+    if not survives:
+        assert "restored pod beacon-1" in watcher_report(tmp_path / "latest")
     assert beacons.with_rules() == beacons.paused() == []
     assert own_pods(cluster, helpers) == {}
 

@@ -42,6 +42,7 @@ class Context:
             self.tasks,
             self.files.log("helper-pods"),
             patch=patch,
+            is_privileged=options.privileged,
         )
         self.helpers = Helpers(self.own_pods, self.tasks)
         self.crashes: list[NodeCrash] = []

@@ -60,7 +60,7 @@ def _comments(
     ):
         yield "  A killed pod is deleted if the kubelet delays its restart."
     if not (options.disposable or all(each.is_persistent for each in storages.values())):
-        yield "  Faults that would discard data require --option kubernetes.disposable=true."
+        yield "  Faults that could discard data require --option kubernetes.disposable=true."
     machines = sorted({pod.machine for pod in pods.values()} - {""}) if needs.helpers else []
     if machines or needs.relay:
         yield from _own_pods(options, machines, has_namespace=has_namespace)
@@ -80,6 +80,8 @@ def _own_pods(
     yield f"New pods in the namespace {namespace}, from {options.helper_image}:"
     if machines:
         yield f"  a helper on each of {', '.join(machines)}, which amounts to root on that machine"
+        if not options.privileged:
+            yield "  Helpers require --option kubernetes.privileged=true, or the namespace below."
     if options.uses_relay:
         yield "  a relay for the clients, without privileges"
         machines = [*machines, ""]

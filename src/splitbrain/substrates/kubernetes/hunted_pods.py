@@ -44,6 +44,7 @@ class HuntedPods(LastingNodes):
                 "print roles that grant the permissions, pass the same system, pods and endpoints "
                 f"to: splitbrain run {self._spec.workload} --nemesis {faults} --dry-run"
             )
+        permissions.require_consent(self._kubectl, self._options, Needs.of(self._spec))
 
     def covers(self, spec: TestSpec) -> bool:
         is_same = _location_of(spec) == _location_of(self._spec)

@@ -11,6 +11,7 @@ from splitbrain.substrates.kubernetes.kubectl import Object
 from splitbrain.substrates.kubernetes.remote import keeper
 
 RUN_LABEL: Final = "splitbrain-run"
+SECURITY_LABEL: Final = "pod-security.kubernetes.io/enforce"
 CONTAINER: Final = "splitbrain"
 CAPABILITIES: Final = ("KILL", "NET_ADMIN", "NET_RAW", "SYS_ADMIN", "SYS_CHROOT", "SYS_PTRACE")
 _MANAGED: Final = {"app.kubernetes.io/managed-by": "splitbrain"}
@@ -34,7 +35,7 @@ def namespace_manifest(name: str, *, is_privileged: bool) -> Object:
     """Other tests may need helpers in the namespace, so it is never labeled as restricted."""
     labels = dict(_MANAGED)
     if is_privileged:
-        labels["pod-security.kubernetes.io/enforce"] = "privileged"
+        labels[SECURITY_LABEL] = "privileged"
     return {
         "apiVersion": "v1",
         "kind": "Namespace",

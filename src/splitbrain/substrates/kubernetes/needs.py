@@ -25,6 +25,14 @@ NO_KUBECTL: Final = (
 )
 
 
+def ends_back_off(spec: TestSpec) -> bool:
+    """Whether the test may delete a killed pod, whose restart the kubelet delays."""
+    back_off, faults = KubernetesOptions.of(spec).back_off, set(spec.fault_names)
+    if back_off == "wait" or "kill" not in faults:
+        return False
+    return back_off == "replace" or bool(faults & REPLACING_FAULTS)
+
+
 class Needs(msgspec.Struct, frozen=True, kw_only=True):
     helpers: bool
     agents: bool
@@ -39,12 +47,11 @@ class Needs(msgspec.Struct, frozen=True, kw_only=True):
         options = KubernetesOptions.of(spec)
         faults = set(spec.fault_names) - {*spec.client_faults, "all"}  # as in heal-all
         has_custom = bool(faults - REPLACING_FAULTS - SIGNAL_FAULTS - LINK_FAULTS)
-        ends_back_off = "kill" in faults and options.back_off != "wait"
         return cls(
             helpers=bool(faults - REPLACING_FAULTS),
             agents=has_custom or bool(faults & LINK_FAULTS),
             api_addresses=has_custom or "partition" in faults,
-            deletion=has_custom or ends_back_off or bool(faults & {"delete", "restart"}),
+            deletion=has_custom or ends_back_off(spec) or bool(faults & {"delete", "restart"}),
             eviction="evict" in faults,
             relay=options.uses_relay,
         )

@@ -41,10 +41,15 @@ class KubernetesOptions(Options):
         "auto",
         "What to do if the kubelet delays the restart of a killed container for more than 20 s. "
         "With 'replace', a pod that has a persistent volume is deleted, which ends the delay. "
-        "With 'auto', a pod that also has an emptyDir is deleted only if other faults do that.",
+        "With 'auto', it is deleted only in a test that has the fault delete, evict or restart.",
+    )
+    privileged: bool = option(
+        False,
+        "Allow the helper pods that inject kills, pauses and network faults, and that amount to "
+        "root on their machines. This is not needed if their namespace is already labeled privileged.",
     )
     disposable: bool = option(
-        False, "Allow faults that would discard a pod's data, because no volume preserves it."
+        False, "Allow faults that could discard a pod's data, because no volume preserves it."
     )
     data_volume: str = option(
         "",

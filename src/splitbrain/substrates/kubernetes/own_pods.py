@@ -59,6 +59,7 @@ class OwnPods:
     Args:
         log: the file for the programs' error output.
         patch: the text of ``kubernetes.helper-patch``.
+        is_privileged: whether to label the namespace as privileged, if it must be created.
 
     Attributes:
         relay_ips: the addresses of the relay pod, once it runs.
@@ -73,7 +74,9 @@ class OwnPods:
         log: str,
         *,
         patch: str,
+        is_privileged: bool = False,
     ) -> None:
+        self._is_privileged = is_privileged
         self.patch = patch
         self.relay_ips: tuple[str, ...] = ()
         self._kubectl = kubectl
@@ -174,7 +177,7 @@ class OwnPods:
 
     async def _create_namespace(self) -> None:
         """Create the namespace. It is never deleted, because other runs may be using it."""
-        manifest = namespace_manifest(self._namespace, is_privileged=True)
+        manifest = namespace_manifest(self._namespace, is_privileged=self._is_privileged)
         try:
             await self._kubectl.send("create", "/api/v1/namespaces", manifest)
         except ApiError as error:

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from splitbrain.substrates.kubernetes.kubectl import Kubectl, Object
+from splitbrain.errors import HostError
+from splitbrain.substrates.kubernetes.kubectl import ApiError, Kubectl, Object
+from splitbrain.substrates.kubernetes.manifests import SECURITY_LABEL
 from splitbrain.substrates.kubernetes.needs import Needs
 from splitbrain.substrates.kubernetes.options import KubernetesOptions
 
@@ -67,6 +69,27 @@ def denied(kubectl: Kubectl, permissions: Sequence[Permission]) -> list[Permissi
     )
     answers = zip(permissions, output.split(), strict=True)
     return [permission for permission, answer in answers if answer != b"true"]
+
+
+def require_consent(kubectl: Kubectl, options: KubernetesOptions, needs: Needs) -> None:
+    """Raise HostError unless the user or an administrator has allowed the test's helper pods."""
+    if not needs.helpers or options.privileged:
+        return
+    try:
+        namespace = kubectl.get_blocking(f"/api/v1/namespaces/{options.helper_namespace}")
+    except ApiError as error:
+        if error.has_reason("Forbidden"):  # an administrator has given this account its roles
+            return
+        if not error.has_reason("NotFound"):
+            raise
+    else:
+        if namespace["metadata"].get("labels", {}).get(SECURITY_LABEL) == "privileged":
+            return
+    raise HostError(
+        "kills, pauses and network faults need helper pods that amount to root on their machines, "
+        f"and the cluster has no privileged namespace {options.helper_namespace} for them. To "
+        "allow them, add --option kubernetes.privileged=true, or apply the output of --dry-run"
+    )
 
 
 def _review(permission: Permission) -> Object:

@@ -41,13 +41,11 @@ class Mount(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         is_persistent: whether it also outlasts the pod.
-        may_be_file: whether it is a ``hostPath`` without a type, such as /etc/localtime.
     """
 
     volume: str
     path: str
     is_persistent: bool
-    may_be_file: bool
 
 
 class Container(msgspec.Struct, frozen=True, kw_only=True):
@@ -247,7 +245,6 @@ def _mounts(container: Object, volumes: Object) -> Iterator[Mount]:
             volume=mount["name"],
             path=mount.get("mountPath") or mount["devicePath"],
             is_persistent=kind in _PERSISTENT_VOLUMES,
-            may_be_file=kind == "hostPath" and not source.get("type"),
         )
 
 

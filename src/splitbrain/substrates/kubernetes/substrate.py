@@ -146,4 +146,6 @@ def _storages(spec: TestSpec) -> Iterable[Storage]:
     from splitbrain.substrates.kubernetes.volume_usage import inspect_storage
 
     options = KubernetesOptions.of(spec)
-    return inspect_storage(select(options).pods, options).values() if options.namespace else ()
+    if not options.namespace:
+        return ()
+    return inspect_storage(select(options).pods, options, is_preliminary=True).values()

@@ -118,6 +118,7 @@ class PodTestbed(HasRunInfo, HasRunFiles, RelaysClients, ReportsReadiness, Watch
                 f"this test needs permissions that the context {context.options.context} does not "
                 f"have: {', '.join(map(str, denied))}. To print roles that grant them, add --dry-run"
             )
+        permissions.require_consent(context.kubectl, context.options, context.needs)
 
     def _record_spared_containers(self, pods: Mapping[str, Pod]) -> None:
         chosen = self._context.options.container
@@ -139,11 +140,6 @@ class PodTestbed(HasRunInfo, HasRunFiles, RelaysClients, ReportsReadiness, Watch
                 context.record(
                     None, "indirect", f"the pods are disposable ({storage.describe()})"
                 )
-            elif storage.is_assumed:
-                text = (
-                    "a persistent volume holds the data (the containers could not be inspected)"
-                )
-                context.record(None, "indirect", text)
 
     def _record_own_pods(self) -> None:
         context, options = self._context, self._context.options

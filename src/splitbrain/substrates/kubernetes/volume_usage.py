@@ -10,7 +10,7 @@ from typing import Final
 from splitbrain.substrates.kubernetes.kubectl import ApiError, Kubectl
 from splitbrain.substrates.kubernetes.options import KubernetesOptions
 from splitbrain.substrates.kubernetes.pods import Container, Pod
-from splitbrain.substrates.kubernetes.storage import Storage, Usage
+from splitbrain.substrates.kubernetes.storage import ROOT, Storage, Usage
 
 _SCRIPT: Final = """
 read_info() {
@@ -26,6 +26,9 @@ has_content() {
         [ -e "$entry" ] && [ "$entry" != "$1/lost+found" ] && return 0
     done
     return 1
+}
+is_deleted() {
+    case $(readlink "$1") in *" (deleted)") ;; *) return 1 ;; esac
 }
 is_log() {
     for log in "$1"/fd/[12] "$1"/cwd/*.log "$1"/cwd/*/*.log; do
@@ -44,8 +47,8 @@ for process in /proc/[0-9]*; do
     fi
     for file in "$process"/fd/*; do
         [ -f "$file" ] && read_info "$process/fdinfo/${file##*/}" || continue
+        [ $((flags & access_and_append)) = $read_only ] || is_deleted "$file" && continue
         case $((flags & access_and_append)) in
-        $read_only) ;;
         $read_write) used="$used $mount" ;;
         *) [ "$mount" = "$working_mount" ] && ! is_log "$process" "$file" && used="$used $mount" ;;
         esac
@@ -59,34 +62,46 @@ for path; do
     fi
 done
 """
-"""Prints ``used``, ``unused`` or ``unknown`` for each mount path, with only the shell's builtins.
+"""Prints ``used``, ``unused`` or ``unknown`` for each mount path, and needs only a shell.
 
 A directory is used if a process has a file in it open for writing. A file in append or write-only
-mode is usually a log, so it counts only if the process works on that volume, as Redis does.
+mode is usually a log, so it counts only if the process works on that volume, as Redis does. A
+deleted file does not count, if the image has ``readlink``.
 """
 _RESULTS: Final = {b"used": True, b"unused": False}
 
 
-def inspect_storage(pods: Mapping[str, Pod], options: KubernetesOptions) -> dict[str, Storage]:
-    """Return the storage of each node. This changes nothing in the pods."""
+def inspect_storage(
+    pods: Mapping[str, Pod], options: KubernetesOptions, *, is_preliminary: bool = False
+) -> dict[str, Storage]:
+    """Return the storage of each node. This changes nothing in the pods.
+
+    Args:
+        is_preliminary: judge a container that has not started by its specification. The testbed
+            inspects it once it is ready, and its node applies that result before each fault.
+    """
+    inspect = partial(_inspect, options, is_preliminary=is_preliminary)
     with ThreadPoolExecutor() as threads:
-        return dict(
-            zip(pods, threads.map(partial(_inspect, options), pods.values()), strict=True)
-        )
+        return dict(zip(pods, threads.map(inspect, pods.values()), strict=True))
 
 
-def _inspect(options: KubernetesOptions, pod: Pod) -> Storage:
+def _inspect(options: KubernetesOptions, pod: Pod, *, is_preliminary: bool) -> Storage:
     usage: dict[tuple[str, str], bool] = {}
     for container in pod.containers_named(options.container):
         has_started = container.is_ready if options.readiness else container.is_running
         if has_started and container.mounts and not options.data_volume:
             usage |= _usage(Kubectl(options.context), options.namespace, pod.name, container)
+        elif is_preliminary:
+            has_persistent = any(mount.is_persistent for mount in container.mounts)
+            usage[container.name, ROOT] = False
+            for mount in container.mounts:
+                usage[container.name, mount.path] = mount.is_persistent or not has_persistent
     return Storage(pod, options, usage)
 
 
 @lru_cache(maxsize=256)
 def _usage(kubectl: Kubectl, namespace: str, pod: str, container: Container) -> Usage:
-    paths = [mount.path for mount in container.mounts]
+    paths = [ROOT, *(mount.path for mount in container.mounts)]
     target = (f"--namespace={namespace}", f"--container={container.name}", pod)
     try:
         output = kubectl.call_blocking("exec", *target, "--", "sh", "-c", _SCRIPT, "sh", *paths)

@@ -44,6 +44,7 @@ class Cluster:
             shutil.copy(self.forwarder().kubeconfig, self.kubeconfig)
             wait_until(self._are_nodes_ready, f"the nodes (see {self.directory}/logs)")
             self.apply(manifest("storage_class"))
+            self.create_namespace("splitbrain", "privileged")
             self.image("pause")
             self.image("python")
         except BaseException:
