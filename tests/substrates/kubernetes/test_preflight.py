@@ -55,18 +55,6 @@ def test_data_beside_a_persistent_volume_is_never_discarded(
     assert "precious" not in redis.kubectl(*client, "get", "customer")
 
 
-def test_data_outside_a_volume_that_is_in_use_is_never_discarded(beacons):
-    def plan():
-        return command("run", "register", *beacons.flags(nemesis="all"), "--dry-run")
-
-    script = "import os, time; os.open({!r}, os.O_CREAT | os.O_RDWR); {}; os.fork() or time.sleep(600)"
-    start = ("exec", "beacon-0", "--", "sh", "-c", 'python3 -c "$0" >/dev/null 2>&1')
-    beacons.kubectl(*start, script.format("/tmp/gone", "os.unlink('/tmp/gone')"))
-    assert "could discard" not in plan()
-    beacons.kubectl(*start, script.format("/tmp/orders", "pass"))
-    assert "writes to a file outside its volumes" in plan()
-
-
 def test_helpers_require_consent(beacons, namespace_name, tmp_path):
     options = {"kubernetes.helper-namespace": namespace_name("helpers")}
     beacons.run(tmp_path, options=options, time_limit=1)  # the relay creates the namespace

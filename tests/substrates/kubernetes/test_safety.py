@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain import HostError, RequestError
+from splitbrain import HostError, RequestError, Unsupported
 from tests.substrates.driven import watcher_report
 from tests.substrates.kubernetes.beacons import NODES
 from tests.substrates.kubernetes.cluster import wait_until
@@ -181,6 +181,9 @@ def test_the_printed_roles_allow_the_test_and_no_other(beacons, helpers, tmp_pat
     cluster.apply(plan)
     monkeypatch.setenv("KUBECONFIG", str(cluster.account_kubeconfig(helpers, "splitbrain")))
     settings = {"options": {"kubernetes.helper-namespace": helpers}, "nemesis_interval": 1}
+    with pytest.raises(Unsupported, match=r"could not be inspected.*kubernetes\.data-volume"):
+        beacons.run(tmp_path, nemesis="kill", **settings)
+    settings["options"]["kubernetes.data-volume"] = "data"
     with pytest.raises(HostError, match=r"delete pods in .*, create pods/eviction in"):
         beacons.run(tmp_path, nemesis="partition,delete,evict", **settings)
     with pytest.raises(RequestError, match="Add --context"):
@@ -202,7 +205,8 @@ def test_a_pod_in_the_cluster_needs_no_relay(etcd, helpers, monkeypatch):
         run register --system etcd --on kubernetes --namespace {etcd.namespace} --selector app=etcd
         --endpoints http://etcd-0,http://etcd-1,http://etcd-2 --option read-from=eventual
         --sequence deposed-leader --option sequence-rounds=1 --time-limit 200 --rate 20
-        --option kubernetes.helper-namespace={helpers} --results-dir /tmp/store
+        --option kubernetes.helper-namespace={helpers} --option kubernetes.data-volume=data
+        --results-dir /tmp/store
     """.split()
     cluster.apply(splitbrain(*command, "--dry-run"))
     output = cluster.kubectl(
