@@ -95,7 +95,12 @@ def test_hunt_starts_no_run_without_permissions_or_ready_pods(
     )
     account = f"--serviceaccount={beacons.namespace}:viewer"
     beacons.kubectl("create", "rolebinding", "viewer", "--role=viewer", account)
-    hunt = ("splitbrain", "hunt", "register", *beacons.flags())
+    hunt = (
+        "splitbrain",
+        "hunt",
+        "register",
+        *beacons.flags(option="kubernetes.data-volume=data"),
+    )
     with monkeypatch.context() as patch:
         kubeconfig = beacons.cluster.account_kubeconfig(beacons.namespace, "viewer")
         patch.setenv("KUBECONFIG", str(kubeconfig))
