@@ -30,6 +30,7 @@ _LISTED = [name for names in COMMAND_GROUPS.values() for name in names]
 _MODULES = {name: name for name in _LISTED} | {
     "check-client": "check_client",
     "list": "listing",
+    "pytest": "pytest_command",
     "operator": "kubernetes",
     "kubernetes": "kubernetes",  # the older name of ``operator``
 }

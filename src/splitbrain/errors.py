@@ -445,6 +445,16 @@ TRACEBACK = "SPLITBRAIN_TRACEBACK"
 _LOG_BYTES = 1 << 20
 
 
+STATE_HOME = "SPLITBRAIN_STATE_DIRECTORY"
+"""The variable that has ``state_home`` in a sandbox, whose home directory may be another."""
+
+
+def state_home() -> Path:
+    """Return ``$XDG_STATE_HOME/splitbrain``. The variable defaults to ``~/.local/state``."""
+    parent = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
+    return Path(os.environ.get(STATE_HOME) or Path(parent, "splitbrain"))
+
+
 def report_unexpected(error: BaseException) -> str:
     """Save the traceback of an unexpected exception, and describe the exception in one line."""
     frames = traceback.extract_tb(error.__traceback__)
@@ -481,8 +491,7 @@ def _save_traceback(error: BaseException) -> str:
         return "see the traceback above"
     from splitbrain.masking import mask
 
-    state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
-    log = Path(state, "splitbrain", "errors.log")
+    log = state_home() / "errors.log"
     try:
         log.parent.mkdir(parents=True, exist_ok=True)
         is_full = log.exists() and log.stat().st_size > _LOG_BYTES

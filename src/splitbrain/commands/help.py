@@ -13,7 +13,7 @@ import click
 from splitbrain.env.platforms import ONLY_LINUX, Platforms, require_platform
 
 COMMAND_GROUPS: Final[Mapping[str, tuple[str, ...]]] = {
-    "Find bugs": ("sweep", "hunt", "run", "check"),
+    "Find bugs": ("sweep", "pytest", "hunt", "run", "check"),
     "More ways to test": ("demo", "drill", "experiment", "mark"),
     "Analyze": (
         "report",

@@ -106,7 +106,7 @@ def _replay_attempt(path: Path, store: Path | None, *, verbose: bool, as_json: b
     from splitbrain.runner.checking.evaluation import EXIT_CODES
 
     repetition = repetition_of(path)
-    click.echo(f"repeat  {visible(masked_command(repetition.words))}", err=as_json)
+    click.echo(f"repeat  {visible(masked_command(repetition.command))}", err=as_json)
     click.echo(f"in      {visible(str(repetition.directory or Path.cwd()))}", err=as_json)
     if not repetition.is_pytest:
         return run_sweep_command(repetition, store, verbose=verbose, as_json=as_json)

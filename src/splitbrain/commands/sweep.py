@@ -33,6 +33,8 @@ if TYPE_CHECKING:
     from splitbrain.campaigns.sweep.commands import CommandTest
     from splitbrain.campaigns.sweep.execution import Driven, Sweeper
 
+_ARGUMENTS = "splitbrain.sweep.arguments"
+_SPLITBRAIN = (sys.executable, "-P", "-m", "splitbrain")
 _COUNT = click.IntRange(min=1)
 _COMPOSE_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 _STANDALONE_RECOVERY_S = 0.1
@@ -129,6 +131,13 @@ _SETTINGS = (
 )
 
 
+class _SweepCommand(Command):
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Keep the arguments, with which the command starts again in its sandbox."""
+        ctx.meta[_ARGUMENTS] = list(args)
+        return super().parse_args(ctx, args)
+
+
 class _ComposeFile(click.Path):
     """A Compose file. Its errors explain the difference from ``--compose`` of ``run`` and ``hunt``."""
 
@@ -179,7 +188,7 @@ def _only_command(
 
 @click.command(
     "sweep",
-    cls=Command,
+    cls=_SweepCommand,
     short_help="Test an application with a fault at each of its calls.",
     groups={
         "Test": ("--act", "--check", "--prepare", "--attempt"),
@@ -196,6 +205,7 @@ def _only_command(
             "--controls",
             "--fail-on",
         ),
+        "Sandbox": ("--writable", "--no-sandbox"),
         "Output": ("--junit", "--results-dir", "--verbose", "--json"),
     },
     exit_codes={
@@ -285,7 +295,8 @@ def _only_command(
     multiple=True,
     metavar="PATTERN",
     help="Calls that get no faults, such as 'web->metrics' or 'POST /v1/traces'. The only wildcard "
-    "is *. The verdict counts these calls. Repeatable.",
+    "is *. The verdict counts these calls. A link to an address, such as 'web->10.0.0.7:443', may "
+    "leave the sandbox. Repeatable.",
 )
 @click.option(
     "--startup/--no-startup",
@@ -354,6 +365,17 @@ def _only_command(
     help="Stop after the recordings, and print the number of attempts and the projected time.",
 )
 @click.option(
+    "--writable",
+    multiple=True,
+    metavar="PATH",
+    help="A file or directory that the test may really change. The only wildcard is *. Repeatable.",
+)
+@click.option(
+    "--no-sandbox",
+    is_flag=True,
+    help="Let the test change all of your files, and reach all of your servers.",
+)
+@click.option(
     "--junit", type=FILE, help="Write the results to this file as JUnit XML. Default: no file."
 )
 @STORE
@@ -375,6 +397,8 @@ def command(
     passive: tuple[str, ...],
     attempt: tuple[str, ...],
     dry_run: bool,
+    writable: tuple[str, ...],
+    no_sandbox: bool,
     junit: Path | None,
     store: Path,
     verbose: bool,
@@ -389,6 +413,17 @@ def command(
 
     Durations accept units, as in 500ms, 90s or 5m.
     """
+    from splitbrain.substrates.sandbox import inside
+
+    if not (no_sandbox or inside.current().is_confined):
+        from splitbrain.campaigns.sweep.permissions import permissions_of
+        from splitbrain.substrates.sandbox.launch import run_in_sandbox
+
+        permissions = permissions_of(
+            settings["exclude"], writable, has_containers=bool(compose)
+        )
+        exit_with(run_in_sandbox([*_SPLITBRAIN, "sweep", *ctx.meta[_ARGUMENTS]], permissions))
+
     from splitbrain.campaigns.sweep.calls import AttemptSchedule
     from splitbrain.campaigns.sweep.commands import CommandTest
     from splitbrain.campaigns.sweep.execution import Sweeper
@@ -568,7 +603,9 @@ def _repeat_command(ctx: click.Context, texts: Sequence[str]) -> str:
             given = ctx.params[name]
             values = given if isinstance(given, tuple) else [given]
             for value in values:
-                words += [parameter.opts[0], str(value)]
+                words += (
+                    [parameter.opts[0]] if value is True else [parameter.opts[0], str(value)]
+                )
     for text in texts:
         words += ["--attempt", text]
     return shlex.join(words)
@@ -577,6 +614,7 @@ def _repeat_command(ctx: click.Context, texts: Sequence[str]) -> str:
 def _print(sweeper: Sweeper, junit: Path | None, *, as_json: bool) -> None:
     from splitbrain.results.json_encoding import encode_json
     from splitbrain.results.sweep_junit import write_junit
+    from splitbrain.substrates.sandbox import inside
 
     assert sweeper.directory is not None
     if as_json:
@@ -584,4 +622,5 @@ def _print(sweeper: Sweeper, junit: Path | None, *, as_json: bool) -> None:
     else:
         click.echo(sweeper.text)
     if junit is not None:
+        inside.current().make_writable(junit)
         write_junit(junit, sweeper.record, sweeper.directory)

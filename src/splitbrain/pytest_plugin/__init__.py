@@ -49,6 +49,8 @@ _BASE_SEED_KEY: Final = pytest.StashKey[int]()
 _RESULTS_KEY: Final = pytest.StashKey[list["WatchedResult"]]()
 _SWEEP_KEY: Final = pytest.StashKey["ItemAttempts"]()
 _ENVIRONMENT_KEY: Final = pytest.StashKey[Mapping[str, str]]()
+_SANDBOX: Final = "SPLITBRAIN_SANDBOX"
+"""See ``substrates.sandbox.messages``, which other suites must not have to import."""
 _REPETITION: Final = "splitbrain_repetition"
 _EXPECT_VALUES: Final = ("valid", "invalid", "unknown", "any")
 _OUTCOMES: Final = ("fail", "skip")
@@ -141,6 +143,26 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         action="store_true",
         help="skip each sweep after its recordings, and print its projected cost",
     )
+    group.addoption(
+        "--splitbrain-exclude",
+        metavar="PATTERN",
+        action="append",
+        help="add this to every sweep's exclude; a link such as 'client->10.0.0.7:443' may then "
+        "leave the sandbox",
+    )
+    group.addoption(
+        "--splitbrain-writable",
+        metavar="PATH",
+        action="append",
+        help="let sweeps really change this file or directory",
+    )
+    group.addoption(
+        "--splitbrain-no-sandbox",
+        action="store_true",
+        help="let sweeps change all of your files, and reach all of your servers",
+    )
+    parser.addini("splitbrain_exclude", "patterns for --splitbrain-exclude", type="linelist")
+    parser.addini("splitbrain_writable", "paths for --splitbrain-writable", type="linelist")
     parser.addini(
         "splitbrain_results_dir", "directory in which runs are stored (default: store)"
     )
@@ -156,8 +178,22 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None
         _begin_suite_sweep(early_config)
     elif any(re.search(r" at \S+\.py:\d+$", step) for step in options.splitbrain_attempt or ()):
         raise pytest.UsageError("this --splitbrain-attempt requires --splitbrain-sweep")
+    elif _SANDBOX in os.environ:
+        _keep_reports(early_config)
     early_config.stash[_ENVIRONMENT_KEY] = dict(os.environ)
     return (yield)
+
+
+def _keep_reports(early_config: pytest.Config) -> None:
+    """Under ``splitbrain pytest``, make the reports writable. A second session writes none."""
+    from splitbrain.pytest_plugin.second_session import is_single_test
+    from splitbrain.substrates.sandbox import inside
+
+    if not is_single_test(early_config):
+        from splitbrain.pytest_plugin.sandbox import requested_reports
+
+        for path in (*requested_reports(early_config), results_directory(early_config)):
+            inside.current().make_writable(path)
 
 
 def _begin_suite_sweep(config: pytest.Config) -> None:
@@ -165,13 +201,15 @@ def _begin_suite_sweep(config: pytest.Config) -> None:
     from splitbrain.campaigns.sweep.suite.messages import CONNECTION
 
     if connection := os.environ.pop(CONNECTION, ""):
+        from splitbrain.pytest_plugin.second_session import disable_coverage_plugin
         from splitbrain.pytest_plugin.suite_session import SuiteSession
 
+        disable_coverage_plugin(config)
         config.pluginmanager.register(SuiteSession(connection))
     else:
         from splitbrain.pytest_plugin.suite import run_suite_sweep
 
-        raise SystemExit(run_suite_sweep(config, _results_dir(config)))
+        raise SystemExit(run_suite_sweep(config, results_directory(config)))
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -305,7 +343,7 @@ class Runner:
         settings = words if substrate is None else {**words, "on": substrate}
         test_directory = self._item.path.parent
         seed = self._seed(settings.get("seed")) + seed_offset
-        store = _results_dir(self._item.config)
+        store = results_directory(self._item.config)
         try:
             result = run_trial(
                 settings, store=store, seed=seed, beside=test_directory, on_note=self._add_note
@@ -367,7 +405,7 @@ class Runner:
         return int.from_bytes(hashlib.sha256(seed_text.encode()).digest()[:8]) % _SEED_COUNT
 
 
-def _results_dir(config: pytest.Config) -> Path:
+def results_directory(config: pytest.Config) -> Path:
     directory = config.getoption("--splitbrain-results-dir", None)
     directory = directory or getattr(
         config.known_args_namespace, "splitbrain_results_dir", None
@@ -476,7 +514,11 @@ def _is_swept(item: pytest.Item) -> bool:
 def pytest_collection_finish(session: pytest.Session) -> None:
     """Import the code for sweeps now, because a test's time limit must not interrupt that."""
     if not session.config.getoption("collectonly") and any(map(_is_swept, session.items)):
-        importlib.import_module("splitbrain.pytest_plugin.sweeps")
+        from splitbrain.pytest_plugin.second_session import is_single_test
+
+        config = session.config
+        is_here = is_single_test(config) or config.getoption("--splitbrain-no-sandbox")
+        importlib.import_module(f"splitbrain.pytest_plugin.{'sweeps' if is_here else 'relay'}")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -484,18 +526,42 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
     """Run all attempts of a sweep."""
     if not _is_swept(item) or item.config.getoption("setupplan", False):
         return None
-    from splitbrain.pytest_plugin.copies import PLUGIN
+    from splitbrain.env.platforms import is_linux
+    from splitbrain.pytest_plugin import relay
+    from splitbrain.pytest_plugin.second_session import is_single_test
+
+    config = item.config
+    is_second = is_single_test(config)
+    environment = config.stash.get(_ENVIRONMENT_KEY, os.environ)
+    if not is_second:
+        item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
+    if is_second or config.getoption("--splitbrain-no-sandbox") or not is_linux():
+        _sweep_here(item, nextitem, environment)
+    else:
+        relay.relay(item, nextitem, environment)
+    if not is_second:
+        item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
+    return True
+
+
+def _sweep_here(
+    item: pytest.Item, next_item: pytest.Item | None, environment: Mapping[str, str]
+) -> None:
+    from splitbrain.pytest_plugin import relay
     from splitbrain.pytest_plugin.items import ItemAttempts
+    from splitbrain.pytest_plugin.second_session import COPY_PLUGIN, RELAY_PLUGIN
     from splitbrain.pytest_plugin.sweeps import SweptTest
 
     config = item.config
     item.stash[_SWEEP_KEY] = attempts = ItemAttempts(item)
-    if (copy := config.pluginmanager.get_plugin(PLUGIN)) is not None:
+    store = results_directory(config)
+    if copy := config.pluginmanager.get_plugin(COPY_PLUGIN):
         copy.run(attempts)
+    elif relayed := config.pluginmanager.get_plugin(RELAY_PLUGIN):
+        with relayed.reporting(config):
+            SweptTest(attempts, store, environment, relayed.surroundings).run(next_item)
     else:
-        environment = config.stash.get(_ENVIRONMENT_KEY, os.environ)
-        SweptTest(attempts, _results_dir(config), environment).run(nextitem)
-    return True
+        SweptTest(attempts, store, environment, relay.Surroundings.of(config)).run(next_item)
 
 
 @pytest.fixture

@@ -33,7 +33,7 @@ class Reported:
 
 
 @contextmanager
-def _intercept(
+def intercept(
     config: pytest.Config, hook: str, handle: Callable[[Callable[[], Any], Any], Any]
 ) -> Iterator[None]:
     """Replace the calls of a hook. ``handle`` gets a function that proceeds, and the arguments."""
@@ -126,9 +126,9 @@ class ItemRun:
         item, config = self._item, self._item.config
         self._forget_previous_run()
         with (
-            _intercept(config, "pytest_runtest_makereport", self._make_report),
-            _intercept(config, "pytest_runtest_logreport", self._hold_report),
-            _intercept(config, "pytest_runtest_teardown", self._tear_down),
+            intercept(config, "pytest_runtest_makereport", self._make_report),
+            intercept(config, "pytest_runtest_logreport", self._hold_report),
+            intercept(config, "pytest_runtest_teardown", self._tear_down),
             _uncounted_subtests(config),
         ):
             # With its parent as the next item, only the test's own fixtures are torn down.
@@ -252,8 +252,8 @@ class SharedTimeLimit:
         self._wrap_handler()
         try:
             with (
-                _intercept(config, "pytest_timeout_set_timer", self._set_timer),
-                _intercept(config, "pytest_timeout_cancel_timer", self._cancel_timer),
+                intercept(config, "pytest_timeout_set_timer", self._set_timer),
+                intercept(config, "pytest_timeout_cancel_timer", self._cancel_timer),
             ):
                 yield
         finally:

@@ -17,10 +17,10 @@ from splitbrain.campaigns.sweep.searching.time_limit import SweepOverdue
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.errors import CannotError, RequestError, SplitbrainError, Unsupported
 from splitbrain.pytest_plugin.attempts import ItemRun, SharedTimeLimit, decisive
+from splitbrain.pytest_plugin.reports import ENDS_SESSION
 from splitbrain.runner.catalog import builtin
 from splitbrain.systems.stack.definition import Stack
 
-ENDS_SESSION: Final = (KeyboardInterrupt, pytest.exit.Exception)
 _ENDS_SWEEP: Final = (SplitbrainError, SweepOverdue, *ENDS_SESSION)
 
 

@@ -1,10 +1,32 @@
-"""Masks the secrets in pytest's reports, from which it writes its output and its JUnit file."""
+"""Completes pytest's reports, from which it writes its output and its JUnit file."""
 
 from __future__ import annotations
+
+from typing import Final
 
 import pytest
 
 from splitbrain.masking import mask
+
+ENDS_SESSION: Final = (KeyboardInterrupt, pytest.exit.Exception)
+
+
+def log_reports(
+    item: pytest.Item, next_item: pytest.Item | None, reports: list[pytest.TestReport]
+) -> None:
+    """Tear down the fixtures that the next test does not need, and log a test's reports."""
+    teardown = pytest.CallInfo.from_call(
+        lambda: item.session._setupstate.teardown_exact(next_item),
+        "teardown",
+        reraise=ENDS_SESSION,
+    )
+    has_teardown = reports[-1].when == "teardown"
+    if not has_teardown or (teardown.excinfo and not reports[-1].failed):
+        reports = [report for report in reports if report.when != "teardown"]
+        reports.append(pytest.TestReport.from_item_and_call(item, teardown))
+    for report in reports:
+        mask_report(report)
+        item.ihook.pytest_runtest_logreport(report=report)
 
 
 def mask_report(report: pytest.TestReport) -> None:

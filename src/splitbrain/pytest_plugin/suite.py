@@ -1,15 +1,17 @@
-"""``pytest --splitbrain-sweep``, in the process that the user has started.
+"""``--splitbrain-sweep``, before any ``conftest.py`` or test is loaded.
 
-That process loads neither ``conftest.py`` nor any test, because they could connect to the user's own
-servers. It runs the sweep, which starts a second session (``suite_session``).
+The process that the user has started reads the options, and runs this module in a sandbox. There,
+the sweep starts a second session (``suite_session``), once its servers are ready for the plugins.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import sys
+from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import pytest
 
@@ -17,6 +19,10 @@ from splitbrain.env.platforms import require_platform
 from splitbrain.errors import CannotError, RequestError, SplitbrainError, report_unexpected
 from splitbrain.masking import mask, masked_command
 
+_BOOTSTRAP: Final = (
+    "import json, sys; sys.path[:] = json.loads(sys.argv.pop(1)); "
+    f"import {__name__} as suite; sys.exit(suite.main())"
+)
 _MINUTES: Final = 10.0
 _INAPPLICABLE: Final = {
     "splitbrain_on": "--splitbrain-on",
@@ -29,11 +35,30 @@ _INAPPLICABLE: Final = {
 }
 
 
+class _Arguments(NamedTuple):
+    """What the sweep needs of pytest's options. ``SuiteRequest`` describes them."""
+
+    servers: str
+    servers_directory: str
+    argv: list[str]
+    configuration: list[str]
+    store: str
+    minutes: float
+    is_writes_only: bool
+    only: list[str]
+    junit: str
+    is_verbose: bool
+
+
 def run_suite_sweep(config: pytest.Config, store: Path) -> int:
     """Print the verdict, and return splitbrain's exit code."""
+    return _reporting_errors(lambda: _launch(config, store))
+
+
+def _reporting_errors(function: Callable[[], int]) -> int:
     try:
         require_platform("sweeping an application")
-        return _sweep(config, store)
+        return function()
     except SplitbrainError as error:
         sys.stderr.write(f"splitbrain: {mask(error.with_notes)}\n")
         return error.exit_code
@@ -54,17 +79,11 @@ def _servers_and_directory(config: pytest.Config) -> tuple[str, Path]:
     )
 
 
-def _sweep(config: pytest.Config, store: Path) -> int:
-    from splitbrain.campaigns.sweep.parallel.copies import CopyCommand
-    from splitbrain.campaigns.sweep.replay import PYTEST_ATTEMPT, split_configuration
-    from splitbrain.campaigns.sweep.settings import SweepSettings
-    from splitbrain.campaigns.sweep.suite.execution import SuiteRequest, sweep_suite
-    from splitbrain.campaigns.sweep.suite.servers import suite_servers
-    from splitbrain.commands.sweep_display import SweepDisplay
-    from splitbrain.pytest_plugin.second_session import session_argv
-    from splitbrain.results.findings.known import DEFAULT_FILE, read_known
-    from splitbrain.results.verdict_layout import Form
-    from splitbrain.runner.checking.evaluation import EXIT_CODES
+def _launch(config: pytest.Config, store: Path) -> int:
+    from splitbrain.campaigns.sweep.replay import split_configuration
+    from splitbrain.pytest_plugin.sandbox import permissions_for
+    from splitbrain.pytest_plugin.second_session import arguments_of, session_argv
+    from splitbrain.substrates.sandbox.launch import run_in_sandbox
 
     options = config.known_args_namespace
     for name, flag in _INAPPLICABLE.items():
@@ -76,24 +95,60 @@ def _sweep(config: pytest.Config, store: Path) -> int:
         )
     if options.splitbrain_depth == "full":
         raise RequestError("--splitbrain-sweep has only the depths writes and calls")
-    junit = getattr(options, "xmlpath", None)
-    configuration, _ = split_configuration(config.invocation_params.args)
-    configuration = [*configuration, f"--splitbrain-sweep={options.splitbrain_sweep}"]
-    minutes = _MINUTES if options.splitbrain_minutes is None else options.splitbrain_minutes
-    directory = config.invocation_params.dir
-    request = SuiteRequest(
-        servers=suite_servers(*_servers_and_directory(config)),
-        command=CopyCommand(session_argv(config), directory, dict(os.environ)),
-        store=Path(os.path.relpath(store)) if store.is_relative_to(directory) else store,
-        minutes=SweepSettings.of({"minutes": minutes}).minutes,
+    if options.splitbrain_no_sandbox:
+        raise RequestError(
+            "--splitbrain-sweep needs the sandbox, which leads the tests to its servers instead of "
+            "yours. Remove --splitbrain-no-sandbox"
+        )
+    servers, servers_directory = _servers_and_directory(config)
+    configuration, _ = split_configuration(arguments_of(config))
+    is_below = store.is_relative_to(config.invocation_params.dir)
+    arguments = _Arguments(
+        servers=servers,
+        servers_directory=str(servers_directory),
+        argv=session_argv(arguments_of(config)),
+        configuration=[*configuration, f"--splitbrain-sweep={options.splitbrain_sweep}"],
+        store=os.path.relpath(store) if is_below else str(store),
+        minutes=_MINUTES if options.splitbrain_minutes is None else options.splitbrain_minutes,
         is_writes_only=options.splitbrain_depth == "writes",
-        only=options.splitbrain_attempt or (),
+        only=options.splitbrain_attempt or [],
+        junit=os.path.expanduser(os.path.expandvars(getattr(options, "xmlpath", None) or "")),
+        is_verbose=getattr(options, "verbose", 0) > 0,
+    )
+    has_containers = servers.strip().lower().endswith((".yaml", ".yml"))
+    argv = [sys.executable, "-c", _BOOTSTRAP, json.dumps(sys.path), json.dumps(arguments)]
+    return run_in_sandbox(argv, permissions_for(config, has_containers=has_containers))
+
+
+def main() -> int:
+    """Run the sweep, in the sandbox."""
+    return _reporting_errors(lambda: _sweep(_Arguments(*json.loads(sys.argv[1]))))
+
+
+def _sweep(arguments: _Arguments) -> int:
+    from splitbrain.campaigns.sweep.parallel.copies import CopyCommand
+    from splitbrain.campaigns.sweep.replay import PYTEST_ATTEMPT
+    from splitbrain.campaigns.sweep.settings import SweepSettings
+    from splitbrain.campaigns.sweep.suite.execution import SuiteRequest, sweep_suite
+    from splitbrain.campaigns.sweep.suite.servers import suite_servers
+    from splitbrain.commands.sweep_display import SweepDisplay
+    from splitbrain.results.findings.known import DEFAULT_FILE, read_known
+    from splitbrain.results.verdict_layout import Form
+    from splitbrain.runner.checking.evaluation import EXIT_CODES
+
+    request = SuiteRequest(
+        servers=suite_servers(arguments.servers, Path(arguments.servers_directory)),
+        command=CopyCommand(arguments.argv, Path.cwd(), dict(os.environ)),
+        store=Path(arguments.store),
+        minutes=SweepSettings.of({"minutes": arguments.minutes}).minutes,
+        is_writes_only=arguments.is_writes_only,
+        only=arguments.only,
         known=read_known(DEFAULT_FILE) if DEFAULT_FILE.exists() else (),
         repeat=lambda test, job: masked_command(
-            ["pytest", test, *configuration, f"{PYTEST_ATTEMPT}={job}"]
+            ["splitbrain", "pytest", test, *arguments.configuration, f"{PYTEST_ATTEMPT}={job}"]
         ),
-        junit=Path(os.path.expandvars(junit)).expanduser() if junit else None,
-        form=Form.of(verbose=getattr(options, "verbose", 0) > 0),
+        junit=Path(arguments.junit) if arguments.junit else None,
+        form=Form.of(verbose=arguments.is_verbose),
     )
     display = SweepDisplay()
     try:

@@ -19,8 +19,11 @@ import pytest
 
 from splitbrain.campaigns.sweep.calls import AttemptSchedule
 from splitbrain.campaigns.sweep.execution import Sweeper
-from splitbrain.campaigns.sweep.parallel.machine import Neighbors
-from splitbrain.campaigns.sweep.replay import PYTEST_ATTEMPT, split_configuration
+from splitbrain.campaigns.sweep.replay import (
+    PYTEST_ATTEMPT,
+    launcher_of,
+    split_configuration,
+)
 from splitbrain.campaigns.sweep.searching.time_limit import SweepOverdue
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.campaigns.sweep.verdicts.reasons import DRY_RUN
@@ -36,12 +39,14 @@ from splitbrain.pytest_plugin.attempts import (
 )
 from splitbrain.pytest_plugin.copies import copy_command
 from splitbrain.pytest_plugin.items import (
-    ENDS_SESSION,
     EndedByPytest,
     ItemAttempts,
     marker_arguments,
 )
-from splitbrain.pytest_plugin.reports import mask_report
+from splitbrain.pytest_plugin.relay import Surroundings
+from splitbrain.pytest_plugin.reports import ENDS_SESSION, log_reports
+from splitbrain.pytest_plugin.sandbox import session_exclusions
+from splitbrain.pytest_plugin.second_session import arguments_of
 from splitbrain.results.sweep_summary import warnings_of
 from splitbrain.results.sweeps import SweepRecord, sweep_text
 from splitbrain.results.verdict_layout import Form
@@ -76,7 +81,11 @@ class SweptTest:
     """
 
     def __init__(
-        self, attempts: ItemAttempts, store: Path, environment: Mapping[str, str]
+        self,
+        attempts: ItemAttempts,
+        store: Path,
+        environment: Mapping[str, str],
+        surroundings: Surroundings,
     ) -> None:
         self._attempts = attempts
         self._store = store
@@ -85,7 +94,7 @@ class SweptTest:
         self._limit = attempts.limit
         self._runs = attempts.runs
         self._sweeper: Sweeper | None = None
-        self._is_worker = hasattr(self._item.config, "workerinput")
+        self._is_worker, self._neighbors, _ = surroundings
         self._display = SweepDisplay(
             f"{self._item.name}: ",
             opening="" if self._is_worker else "\n",  # pytest has begun a line
@@ -93,25 +102,12 @@ class SweptTest:
         )
 
     def run(self, next_item: pytest.Item | None) -> None:
-        item = self._item
-        item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
         with self._limit.applied():
             reports = self._reports()
-        teardown = pytest.CallInfo.from_call(
-            lambda: item.session._setupstate.teardown_exact(next_item),
-            "teardown",
-            reraise=ENDS_SESSION,
-        )
-        has_teardown = reports[-1].when == "teardown"
-        if not has_teardown or (teardown.excinfo and not reports[-1].failed):
-            reports = [report for report in reports if report.when != "teardown"]
-            reports.append(pytest.TestReport.from_item_and_call(item, teardown))
         for report in reports:
-            mask_report(report)
             # Unlike a property, an attribute reaches the terminal's summary but not the JUnit file.
             vars(report)["splitbrain_printed"] = self._text()
-            item.ihook.pytest_runtest_logreport(report=report)
-        item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
+        log_reports(self._item, next_item, reports)
 
     def _reports(self) -> list[pytest.TestReport]:
         """Run the sweep, and return the reports to log."""
@@ -208,7 +204,10 @@ class SweptTest:
         require_platform("sweeping an application")
         item = self._item
         application, settings = marker_arguments(item)
-        SweepSettings.of(settings)  # an option must not hide an error in the marker
+        exclude = SweepSettings.of(
+            settings
+        ).exclude  # an option must not hide the marker's error
+        settings["exclude"] = [*exclude, *session_exclusions(item.config)]
         for name in ("depth", "jobs", "minutes"):
             value = item.config.getoption(f"--splitbrain-{name}")
             if value is not None:
@@ -226,7 +225,7 @@ class SweptTest:
             copy_command=copy_command(item, self._environment),
             display=self._display,
             is_dry_run=item.config.getoption("--splitbrain-dry-run"),
-            neighbors=_neighbors(item.config),
+            neighbors=self._neighbors,
             check_language="pytest",
             form=Form.of(verbose=item.config.getoption("verbose") > 0),
             overdue_type=Overdue,
@@ -237,9 +236,9 @@ class SweptTest:
         item = self._item
         path = os.path.relpath(item.path, item.config.invocation_params.dir)
         name = "::".join([path, *item.nodeid.split("::")[1:]])
-        configuration, _ = split_configuration(item.config.invocation_params.args)
+        configuration, _ = split_configuration(arguments_of(item.config))
         attempt = (f"{PYTEST_ATTEMPT}={text}" for text in texts)
-        return shlex.join(["pytest", name, *configuration, *attempt])
+        return shlex.join([*launcher_of(configuration), name, *configuration, *attempt])
 
     def _text(self) -> str:
         if self._sweeper is None or self._sweeper.directory is None:
@@ -307,15 +306,6 @@ def _has_failed_without_faults(record: SweepRecord, runs: Mapping[int, ItemRun])
         for attempt in record.attempts
         if attempt.number in runs and not (attempt.faults or attempt.order)
     )
-
-
-def _neighbors(config: pytest.Config) -> Neighbors:
-    """pytest-xdist gives each worker a temporary directory, and all of those have one parent."""
-    workers = getattr(config, "workerinput", {}).get("workercount", 1)
-    own_directory = config.getoption("basetemp", None)
-    if workers == 1 or own_directory is None:
-        return Neighbors(workers)
-    return Neighbors(workers, Path(own_directory).parent)
 
 
 def _conclude(ending: _Ending) -> None:

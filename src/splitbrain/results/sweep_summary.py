@@ -11,6 +11,7 @@ from splitbrain.masking import mask
 from splitbrain.results.sweeps import SweepRecord, blind_check_warning
 from splitbrain.results.text import plural, shorten, visible
 
+STEP_SUMMARY: Final = "GITHUB_STEP_SUMMARY"
 _LENGTH_MAX: Final = 500
 
 
@@ -28,7 +29,7 @@ def warnings_of(record: SweepRecord) -> list[str]:
 
 def append_to_step_summary(record: SweepRecord) -> None:
     """Add any warnings to ``GITHUB_STEP_SUMMARY``. The verdict has them even if this fails."""
-    path = os.environ.get("GITHUB_STEP_SUMMARY")
+    path = os.environ.get(STEP_SUMMARY)
     name = html.escape(visible(shorten(mask(record.name), _LENGTH_MAX)))
     paragraphs = [
         f"\n<p>\u26a0\ufe0f <b>splitbrain</b> <code>{name}</code>: {html.escape(text)}</p>\n\n"

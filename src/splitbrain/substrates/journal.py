@@ -37,7 +37,7 @@ import msgspec
 
 from splitbrain.env.nesting import decode_record
 from splitbrain.env.platforms import is_linux
-from splitbrain.errors import HostError, NewerStore
+from splitbrain.errors import HostError, NewerStore, state_home
 from splitbrain.masking import mask
 from splitbrain.substrates.tools import procfs
 
@@ -101,9 +101,7 @@ class Act(msgspec.Struct, kw_only=True):
 
 
 def state_directory() -> str:
-    """Return ``$XDG_STATE_HOME/splitbrain/runs``. The variable defaults to ``~/.local/state``."""
-    home = os.environ.get("XDG_STATE_HOME") or str(Path.home() / ".local" / "state")
-    return str(Path(home) / "splitbrain" / "runs")
+    return str(state_home() / "runs")
 
 
 def read_link(path: str) -> RunLink:

@@ -102,18 +102,23 @@ def enter() -> None:
     Raises:
         HostError: the system forbids it.
     """
-    user, group = os.geteuid(), os.getegid()
     try:
-        _call("unshare", _CLONE_NEWUSER | _CLONE_NEWNET | _CLONE_NEWNS)
-        # Under Ubuntu's AppArmor policy, the first call succeeds, and the following ones fail.
-        Path("/proc/self/setgroups").write_bytes(b"deny")
-        Path("/proc/self/uid_map").write_bytes(b"%d %d 1" % (user, user))
-        Path("/proc/self/gid_map").write_bytes(b"%d %d 1" % (group, group))
-        _keep_capabilities()
+        become_owner(_CLONE_NEWNET | _CLONE_NEWNS)
         _enable_loopback()
     except OSError as error:
         raise HostError(_explain(str(error.strerror))) from None
     os.environ[_ENTERED] = "1"
+
+
+def become_owner(namespaces: int) -> None:
+    """Enter a new user namespace and these others, with the same user ID. Raise OSError."""
+    user, group = os.geteuid(), os.getegid()
+    _call("unshare", _CLONE_NEWUSER | namespaces)
+    # Under Ubuntu's AppArmor policy, the first call succeeds, and the following ones fail.
+    Path("/proc/self/setgroups").write_bytes(b"deny")
+    Path("/proc/self/uid_map").write_bytes(b"%d %d 1" % (user, user))
+    Path("/proc/self/gid_map").write_bytes(b"%d %d 1" % (group, group))
+    _keep_capabilities()
 
 
 def serve(fd: int) -> None:

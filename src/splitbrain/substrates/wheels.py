@@ -186,8 +186,14 @@ class Python(msgspec.Struct, frozen=True):
         return f"Python 3.{self.minor}, {self.machine}"
 
 
+CACHE_DIRECTORY = "SPLITBRAIN_CACHE_DIRECTORY"
+"""The variable that has the cache in a sandbox, whose home directory may be another."""
+
+
 def cache_directory() -> Path:
     """Return ``$XDG_CACHE_HOME/splitbrain``. The variable defaults to ``~/.cache``."""
+    if directory := os.environ.get(CACHE_DIRECTORY):
+        return Path(directory)
     home = os.environ.get("XDG_CACHE_HOME") or str(Path.home() / ".cache")
     return Path(home) / "splitbrain"
 

@@ -34,9 +34,7 @@ def meet_the_copy(request, outcome):
     """The first attempt that a fault disturbs waits, so that the copy makes the next one."""
     if outcome.ok:
         return
-    sign = Path(
-        f"{request.node.originalname}.sign"
-    )  # the recordings do not reveal it as shared
+    sign = Path("signs", request.node.originalname)
     if IS_COPY:
         sign.touch()
     deadline_s = time.monotonic() + 90
@@ -48,8 +46,6 @@ def meet_the_copy(request, outcome):
 
 def test_correct(sweep, cache, request, tmp_path_factory):
     (tmp_path_factory.getbasetemp() / "private").write_text("")
-    with open("growing.log", "a") as log:
-        log.write("an attempt\n")
     meet_the_copy(request, write_and_read(sweep, cache))
 
 
@@ -83,16 +79,15 @@ def test_copy_crashes(sweep, cache, request):
 
 
 @pytest.mark.sweep(depth="writes")
-def test_shared_file(sweep, cache):
-    Path("state.db").write_text("")
-    Path("errors.log").write_text("")
-    write_and_read(sweep, cache)
+def test_own_file(sweep, cache, request):
+    Path("state.db").touch(exist_ok=False)
+    meet_the_copy(request, write_and_read(sweep, cache))
 
 
 @pytest.fixture
 def mock_server():
     """Listens at a port that is free at first, and then stays the same."""
-    path = Path("port")
+    path = Path("signs/port")
     port = int(path.read_text()) if path.exists() else 0
     with socket.create_server(("127.0.0.1", port)) as server:
         if not port:
@@ -108,7 +103,7 @@ def test_shared_port(sweep, cache, mock_server):
 @pytest.fixture
 def single_instance():
     """Fails in the sweep's own process for as long as a copy is running."""
-    sign = Path("instance.sign")
+    sign = Path("signs/instance")
     if not IS_COPY:
         assert not sign.exists()
     return sign
@@ -117,7 +112,7 @@ def single_instance():
 @pytest.fixture(scope="session")
 def instance_sign():
     yield
-    Path("instance.sign").unlink(missing_ok=True)
+    Path("signs/instance").unlink(missing_ok=True)
 
 
 @pytest.mark.sweep(depth="writes")

@@ -4,7 +4,6 @@ Usage: sender.py PORT DATA [HABIT...]. The variable OUTSIDE is a port, or the pa
 """
 
 import os
-import re
 import socket
 import subprocess
 import sys
@@ -49,10 +48,7 @@ def charge_natively():
 
 
 def is_traced():
-    own, keeper = (Path(f"/proc/{pid}/status").read_text() for pid in ("self", os.getppid()))
-    if "seccomp" in habits:
-        return re.findall("Seccomp.*", own) != re.findall("Seccomp.*", keeper)
-    return "TracerPid:\t0\n" not in own
+    return "TracerPid:\t0\n" not in Path("/proc/self/status").read_text()
 
 
 def beat(connection):

@@ -1,4 +1,4 @@
-"""A sweep stops when data leaves its stack, and its tracer never decides the verdict."""
+"""A sweep cannot harm the user's servers and files, and its tracer never decides the verdict."""
 
 import contextlib
 import json
@@ -11,7 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from splitbrain.substrates.tools.procfs import find_program
 from tests.campaigns.sweep import puppet
+from tests.substrates.sandbox.machines import MACHINES, PREFIXES
 
 pytestmark = pytest.mark.processes
 STACK = """
@@ -87,11 +89,11 @@ class Shop:
     def charges(self):
         return "".join(self._messages).count("charge")
 
-    def sweep(self, *flags, act=ACT):
+    def sweep(self, *flags, check=f"{PYTHON} client.py check {{web.port}}"):
         completed = self._tool.call(
             *("sweep", "--load=stack.py", "--faults=lost-reply", "--depth=writes", "--json"),
-            *("--quiet-s=1", "--recovery-s=0.2", "--no-controls", f"--act={act}"),
-            f"--check={PYTHON} client.py check {{web.port}}",
+            *("--quiet-s=1", "--recovery-s=0.2", "--no-controls", f"--act={ACT}"),
+            f"--check={check}",
             *flags,
         )
         assert completed.stdout, completed.stderr
@@ -100,10 +102,21 @@ class Shop:
         print(record["text"])
         return record
 
-    def run_pytest(self, statement="None", preparation=""):
+    def run_pytest(
+        self, statement="None", preparation="", *flags, launcher=(), machine="namespaces"
+    ):
         test = TEST.format(statement=statement, preparation=preparation)
         (self._tool.directory / "test_order.py").write_text(test)
-        argv = [sys.executable, "-m", "pytest", "test_order.py", "-rA"]
+        argv = [
+            *PREFIXES[machine],
+            sys.executable,
+            "-m",
+            *launcher,
+            "pytest",
+            "test_order.py",
+            "-rA",
+            *flags,
+        ]
         done = subprocess.run(
             argv, cwd=self._tool.directory, capture_output=True, text=True, check=False
         )
@@ -121,13 +134,13 @@ def shop(tool, monkeypatch):
 @pytest.mark.parametrize(
     "habits", ["kept heartbeat", "short", "child", "deferred", "datagram", "kept unix"]
 )
-def test_the_first_recording_that_writes_outside_ends_the_sweep(shop, habits):
+def test_a_call_to_the_outside_is_refused_and_ends_the_sweep(shop, habits):
     shop.prepare(habits)
     record = shop.sweep()
     assert (record["verdict"], record["reason"]) == ("unknown", "bypassed")
-    assert f"web reached {shop.address}" in record["sentence"]
-    assert len(record["attempts"]) == 1
-    assert shop.charges == (0 if habits == "datagram" else 1)  # nothing reads the datagrams
+    assert f"web tried to reach {shop.address}" in record["sentence"]
+    assert len(record["attempts"]) <= 1
+    assert shop.charges == 0
 
 
 @pytest.mark.deep
@@ -137,82 +150,140 @@ def test_a_dry_run_suggests_an_exclusion_with_which_the_sweep_is_valid(shop, hab
     record = shop.sweep("--dry-run")
     assert record["reason"] == "bypassed"
     (pattern,) = re.findall("--exclude '(.*?)'", record["text"])
-    assert shop.sweep(f"--exclude={pattern}")["verdict"] == "valid"
+    assert (
+        shop.sweep(f"--exclude={pattern.replace('127.0.0.1', 'localhost')}")["verdict"]
+        == "valid"
+    )
+    assert shop.charges
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("jobs", [1, 2])
-def test_a_write_outside_that_only_a_fault_causes_ends_the_sweep(shop, jobs):
+def test_a_call_to_the_outside_that_only_a_fault_causes_ends_the_sweep(shop, jobs):
     shop.prepare("on-retry")
     record = shop.sweep("--faults=lost-reply,error-reply", "--double", f"--jobs={jobs}")
-    assert record["reason"] == "bypassed"
-    assert 1 <= shop.charges <= jobs
+    assert (record["reason"], shop.charges) == ("bypassed", 0)
 
 
-def test_the_command_of_an_action_may_not_write_outside(shop):
+def test_a_check_that_fails_because_of_a_refusal_is_no_finding(shop):
     shop.prepare("")
-    record = shop.sweep(act=f'sh -c "{ACT}; {PYTHON} sender.py"')
-    assert f"the test's action reached {shop.address}" in record["sentence"]
-    assert shop.charges == 1
+    record = shop.sweep("--recovery-s=0.01", check=f"{PYTHON} sender.py")
+    assert re.match(
+        f"UNKNOWN: the test's python.* tried to reach {shop.address}", record["sentence"]
+    )
+    assert shop.charges == 0
 
 
-@pytest.mark.deep
+FIXTURE = "@pytest.fixture(autouse=True)\ndef old(): sender.charge()"
+
+
+@pytest.mark.deep_except("fixture")
 @pytest.mark.parametrize(
     ("habits", "preparation", "statement"),
     [
+        ("", FIXTURE, "None"),
         ("", "", "sender.charge()"),
         ("unix", "", "sender.charge()"),
-        ("", "kept = sender.connect()", "kept.send(b'charge')"),
         ("", "", "sender.charge_natively()"),
         ("", "import threading", "threading.Timer(0.05, sender.charge).start()"),
-        (
-            "",
-            "import time, concurrent.futures as f; pool = f.ThreadPoolExecutor(1); pool.submit(int)",
-            "pool.submit(lambda: (time.sleep(0.05), sender.charge()))",
-        ),
+        ("datagram", "", "sender.find_route(b'charge')"),
     ],
-    ids=["short", "unix", "kept", "native", "thread", "pool"],
+    ids=["fixture", "short", "unix", "native", "thread", "datagram"],
 )
-def test_the_function_of_an_action_may_not_write_outside(shop, habits, preparation, statement):
-    shop.prepare(habits)
+def test_the_process_of_the_test_may_not_reach_the_outside(
+    shop, habits, preparation, statement
+):
+    shop.prepare(habits.replace("datagram", "datagram route"))
     done = shop.run_pytest(statement, preparation)
-    assert f"the test's action reached {shop.address}" in done.stdout
-    assert (done.returncode, shop.charges) == (1, 1)
+    assert f"UNKNOWN: the test tried to reach {shop.address}" in done.stdout
+    assert (done.returncode, shop.charges) == (1, 0)
 
 
-@pytest.mark.deep
-def test_an_action_may_use_a_server_of_the_test_and_keep_an_unused_connection(shop):
+def test_the_launcher_also_confines_a_plugin_at_its_import(shop, tool):
     shop.prepare("")
-    preparation = (
-        "import socket; kept = sender.connect(); own = socket.create_server(('127.0.0.1', 0))"
-    )
-    done = shop.run_pytest("socket.create_connection(own.getsockname()).close()", preparation)
-    assert done.returncode == 0
+    (tool.directory / "own_plugin.py").write_text("import sender; sender.charge()")
+    (tool.directory / "pytest.ini").write_text("[pytest]\naddopts = -p own_plugin")
+    done = shop.run_pytest(launcher=["splitbrain"])
+    assert f"the test tried to reach {shop.address}" in done.stderr
+    assert (done.returncode, shop.charges) == (1, 0)
 
 
-@pytest.mark.deep
-@pytest.mark.parametrize("message", [b"", b"charge"])
-def test_a_udp_connection_counts_only_if_it_is_used(shop, message):
-    shop.prepare("datagram route")
-    done = shop.run_pytest(f"sender.find_route({message})")
-    assert done.returncode == bool(message)
-    assert ("the test's action reached" in done.stdout) == bool(message)
-    assert "web reached" not in done.stdout
+LEAK = """
+import logging, os, pathlib, tempfile
+
+@pytest.fixture(scope="session", autouse=True)
+def settings():
+    (pathlib.Path.home() / "settings").touch()
+
+def leak():
+    logging.warning("it acts")
+    assert (pathlib.Path.home() / "settings").exists()
+    (pathlib.Path.home() / "index").touch(exist_ok=False)
+"""
 
 
-@pytest.mark.deep
-def test_a_datagram_just_before_a_program_closes_its_socket_ends_the_sweep(shop):
-    shop.prepare("datagram route used")
-    assert f"web reached {shop.address}" in shop.sweep()["sentence"]
-
-
-@pytest.mark.deep
-def test_an_action_may_use_a_child_that_exits_and_the_verdict_states_the_child(shop):
+@pytest.mark.deep_except("namespaces-plain", "no-namespaces-launcher")
+@pytest.mark.parametrize("launcher", [[], ["splitbrain"]], ids=["plain", "launcher"])
+@pytest.mark.parametrize("machine", MACHINES)
+def test_outside_files_are_reset_and_only_the_reports_arrive(
+    shop, tool, monkeypatch, machine, launcher
+):
     shop.prepare("")
-    preparation = "import multiprocessing; spawn = multiprocessing.get_context('spawn')"
-    done = shop.run_pytest("spawn.Manager().shutdown()", preparation)
-    assert done.returncode == 0
-    assert "the processes of the actions sent nothing outside" in done.stdout
+    home = tool.directory / "home"
+    home.mkdir()
+    monkeypatch.setenv("HOME", str(home))
+    reports = [
+        "--junitxml=out/junit.xml",
+        "--cov=client",
+        "--cov-report=json",
+        "--log-file=log",
+    ]
+    done = shop.run_pytest("leak()", LEAK, *reports, launcher=launcher, machine=machine)
+    assert (done.returncode, "refused" in done.stderr) == (0, False)
+    assert not {"settings", "index"} & {path.name for path in home.iterdir()}
+    assert "VALID" in (tool.directory / "out/junit.xml").read_text()
+    assert "it acts" in (tool.directory / "log").read_text()
+    coverage = json.loads((tool.directory / "coverage.json").read_text())
+    assert coverage["files"]["client.py"]["functions"]["order"]["missing_lines"] == []
+
+
+def sweep_command(tool, machine, *flags):
+    argv = [
+        sys.executable,
+        "-m",
+        "splitbrain",
+        "sweep",
+        "--act=touch {data}/a mine",
+        "--check=true",
+    ]
+    argv = [*PREFIXES[machine], *argv, "--dry-run", *flags]
+    return subprocess.run(argv, cwd=tool.directory, capture_output=True, text=True)
+
+
+def test_without_namespaces_the_verdict_names_the_path_and_the_setting_allows_it(tool):
+    mine = tool.directory / "mine"
+    done = sweep_command(tool, "no-namespaces")
+    assert f"UNKNOWN: the test's touch tried to change {mine}" in done.stdout
+    assert (done.returncode, mine.exists()) == (3, False)
+    (path,) = re.findall("--writable (.*)", done.stdout)
+    assert sweep_command(tool, "no-namespaces", "--writable", path).returncode == 0
+    assert mine.exists()
+
+
+def test_without_any_confinement_a_sweep_starts_only_on_request(tool):
+    done = sweep_command(tool, "no-seccomp")
+    assert (done.returncode, (tool.directory / "mine").exists()) == (4, False)
+    assert "--no-sandbox" in done.stderr
+    sweep_command(tool, "no-seccomp", "--no-sandbox")
+    assert (tool.directory / "mine").exists()
+
+
+@pytest.mark.skipif(not find_program("redis-server"), reason="requires redis-server")
+def test_a_stack_reports_exactly_the_traffic_that_bypasses_its_proxy(tmp_path):
+    for name in ("bypasses.py", "puppet.py"):
+        shutil.copy(Path(__file__).with_name(name), tmp_path)
+    argv = [sys.executable, "-m", "splitbrain", "pytest", "bypasses.py"]
+    assert subprocess.run(argv, cwd=tmp_path).returncode == 0
 
 
 @pytest.mark.deep_except("traced")
@@ -238,31 +309,7 @@ def test_a_sweep_without_the_tracer_still_finds_a_bug(shop):
 
 
 @pytest.mark.deep
-def test_a_sweep_without_the_tracer_still_stops_at_a_write_outside(shop):
-    shop.prepare("traced seccomp kept")
-    assert shop.sweep()["reason"] == "bypassed"
-    assert shop.charges == 1
-
-
-@pytest.mark.deep
 @pytest.mark.parametrize("habits", ["traced on-retry", "traced-start short"])
-def test_a_sweep_without_ptrace_stops_at_a_short_connection(shop, habits):
+def test_a_sweep_without_the_tracer_keeps_its_sandbox(shop, habits):
     shop.prepare(habits)
-    assert shop.sweep()["reason"] == "bypassed"
-    assert shop.charges == 1
-
-
-@pytest.mark.deep
-def test_a_sweep_without_ptrace_observes_the_command_of_its_action(shop):
-    shop.prepare("traced-start")
-    record = shop.sweep(act=f"sh -c {shlex.quote(f'{ACT} && {PYTHON} sender.py')}")
-    assert (record["reason"], shop.charges) == ("bypassed", 1)
-
-
-@pytest.mark.deep
-@pytest.mark.parametrize("habits", ["traced seccomp", "traced-start seccomp"])
-def test_a_sweep_without_any_tracer_warns_of_writes_outside(shop, habits):
-    shop.prepare(habits)
-    record = shop.sweep()
-    assert record["verdict"] == "valid"
-    assert "writes outside the stack may have happened" in record["text"]
+    assert (shop.sweep()["reason"], shop.charges) == ("bypassed", 0)

@@ -188,20 +188,25 @@ def test_the_servers_of_the_user_get_no_connection(project):
         socket.create_server(("127.0.0.1", 0)) as other,
     ):
         port, other_port = same_port.getsockname()[1], other.getsockname()[1]
-        (project / "conftest.py").write_text(
+        (project / "pytest.ini").write_text("[pytest]\npythonpath = .\naddopts = -p own_plugin")
+        (project / "own_plugin.py").write_text(
             "import os, socket, redis\n"
             "redis.from_url(os.environ['REDIS_URL']).flushall()\n"
             f"socket.socket().connect_ex(('127.0.0.1', {other_port}))\n"
         )
         server = f"--splitbrain-sweep=redis://localhost:{port}"
-        done = execute(project, "pytest", "jobs_tests.py", "-k", "without_calls", server)
+        done = execute(
+            project, "splitbrain", "pytest", "jobs_tests.py", "-k", "without_calls", server
+        )
         for listener in (same_port, other):
             listener.setblocking(False)
             with pytest.raises(BlockingIOError):
                 listener.accept()
     assert done.returncode == 3
-    assert "no passing test has a call that can get a fault" in done.stdout
-    assert f"such as 127.0.0.1:{other_port}" in done.stdout
+    assert (
+        f"tried to reach 127.0.0.1:{other_port} outside the test"
+        in done.stdout.partition("\n")[0]
+    )
 
 
 SLOW_TEST = """
@@ -225,7 +230,9 @@ def test_a_test_that_is_stopped_gets_its_teardown(project, is_interrupted):
     (project / "test_slow.py").write_text(SLOW_TEST)
     (project / "signs").mkdir()
     argv = [sys.executable, "-m", "pytest", "test_slow.py", "--splitbrain-sweep=redis"]
-    with subprocess.Popen([*argv, "--splitbrain-minutes=0.3"], cwd=project) as process:
+    with subprocess.Popen(
+        [*argv, "--splitbrain-minutes=0.3", "--splitbrain-writable=signs"], cwd=project
+    ) as process:
         while not (project / "signs/began").exists() and process.poll() is None:
             time.sleep(0.05)
         if is_interrupted:

@@ -7,7 +7,6 @@ import shlex
 import shutil
 import subprocess
 import sys
-import tempfile
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -29,6 +28,8 @@ pytestmark = [
 def project(tmp_path):
     for name in ("scenarios.py", "parallel.py", "services.py"):
         shutil.copy(Path(__file__).with_name(name), tmp_path)
+    (tmp_path / "signs").mkdir()
+    (tmp_path / "pytest.ini").write_text("[pytest]\nsplitbrain_writable = signs")
     (tmp_path / "stack.py").write_text(
         'import splitbrain as sb\nSYSTEMS = {"s": sb.Stack({"cache": sb.Service("redis")})}'
     )
@@ -93,12 +94,12 @@ def test_each_kind_of_verdict_under_xdist(project):
 @pytest.mark.deep
 def test_load_and_shared_state_do_not_change_the_verdict_of_parallel_attempts(project):
     expected = {
-        "correct": "VALID: the test passed with 20 faults at 3 calls\n.*2 at once.*growing.log",
+        "correct": "VALID: the test passed with 20 faults at 3 calls\n.*2 at once",
         "bug_that_a_copy_finds": "failure INVALID: .*INCRBY b +the reply was lost.*",
         "reordered_parameters[a]": "VALID: .*2 at once",
         "copy_crashes": "VALID: the test passed with 2 faults .*a copy was stopped",
         "copy_blocks_the_sweep": "VALID: the test passed with 4 faults .*could not run beside",
-        "shared_file": "VALID: .*one at a time, because the copies would share .*errors.log.*state.db",
+        "own_file": "VALID: .*2 at once",
     }
     require(project, expected, "-Werror", file="parallel.py")
     expected = {
@@ -220,21 +221,12 @@ def test_the_command_sweeps_programs_in_any_language(project, action, verdict, c
     assert struck == ({"lost-reply"} if code else applicable)
 
 
-@pytest.fixture
-def private_temporary_files(monkeypatch):
-    """A sweep gives up its copies if any program keeps changing a temporary file."""
-    with tempfile.TemporaryDirectory(prefix="splitbrain-") as directory:
-        monkeypatch.setenv("TMPDIR", directory)
-        yield
-
-
-@pytest.mark.usefixtures("private_temporary_files")
 def test_the_command_estimates_its_cost_and_starts_copies(project):
     client = "redis-cli -e -p {cache.port} -a {cache.password} --no-auth-warning"
     meeting = """
         if [ $SPLITBRAIN_ACT = ok ]; then exit; fi
-        if [ "$SPLITBRAIN_COPY" ]; then touch copy.log; fi
-        until [ -f copy.log ]; do sleep 0.1; done
+        if [ "$SPLITBRAIN_COPY" ]; then touch signs/copy; fi
+        until [ -f signs/copy ]; do sleep 0.1; done
     """
     (project / "check.sh").write_text(meeting)
     arguments = "sweep", "--load=stack.py", f"--act={client} set n 1", "--check=sh check.sh"
@@ -245,7 +237,15 @@ def test_the_command_estimates_its_cost_and_starts_copies(project):
         r"writes: 4 attempts.*calls: 10 attempts.*\(3 attempts, ", done.stdout, re.DOTALL
     )
 
-    done = execute(project, "splitbrain", *arguments, "--jobs=2", "--depth=writes", "--json")
+    done = execute(
+        project,
+        "splitbrain",
+        *arguments,
+        "--jobs=2",
+        "--depth=writes",
+        "--json",
+        "--writable=signs",
+    )
     record = json.loads(done.stdout)["sweep"]
     assert (record["verdict"], record["depth"], record["jobs"]) == ("valid", "writes", 2)
     assert {attempt["depth"] for attempt in record["remaining"]} == {"calls"}
@@ -253,10 +253,10 @@ def test_the_command_estimates_its_cost_and_starts_copies(project):
     assert runs == {str(attempt["number"]) for attempt in record["attempts"]}
 
 
-def test_heal_stops_the_action_of_a_sweep_that_was_killed(project):
-    action = "sh -c 'echo $$ >pid; kill -KILL $PPID; exec sleep 100'"
-    execute(project, "splitbrain", "sweep", "--load=stack.py", "--act", action, "--check=true")
-    pid = int((project / "pid").read_text())
-    assert read_process(pid).alive
-    assert execute(project, "splitbrain", "heal").returncode == 0
-    assert not ((process := read_process(pid)) and process.alive)
+def test_a_sweep_that_was_killed_leaves_nothing_to_heal(project, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(project / "state"))
+    action = "sh -c 'echo $$ >signs/pid; kill -KILL $PPID; exec sleep 100'"
+    flags = ("--load=stack.py", "--act", action, "--check=true", "--writable=signs")
+    assert execute(project, "splitbrain", "sweep", *flags).returncode == 137
+    assert not read_process(int((project / "signs/pid").read_text()))
+    assert os.listdir(project / "state/splitbrain/runs") == []

@@ -19,7 +19,7 @@ from splitbrain.campaigns.sweep.attempts.observer import DOUBLE_OUTCOME, OUTCOME
 from splitbrain.campaigns.sweep.calls import CLIENT, SQLITE_BUSY
 from splitbrain.checkers.runs.node_crash import last_relevant_line
 from splitbrain.errors import CannotError, RequestError
-from splitbrain.substrates.sockets.resumption import status_of
+from splitbrain.substrates.sandbox import inside
 from splitbrain.substrates.tools import procfs
 from splitbrain.substrates.tools.child import describe_exit
 from splitbrain.systems.stack.templates import expand, placeholders, words_of
@@ -92,7 +92,7 @@ class CommandTest:
             if ending.code:
                 raise CommandFailed(f"in --prepare, {ending}")
         sweep._attempt.faults.client = self
-        sweep._attempt.action_traffic.has_racing_commands = not self.has_one_action
+        sweep._attempt.commands.has_racing_commands = not self.has_one_action
         actions = [partial(self._act, sweep, words, environment) for words in self._actions]
         outcomes = [sweep.act(*actions)] if self.has_one_action else sweep.race(*actions)
         environment[OUTCOME] = outcomes_text([outcome.ok for outcome in outcomes])
@@ -111,18 +111,18 @@ class CommandTest:
         sweep.eventually(check)
 
     def _act(self, sweep: Sweep, words: Sequence[str], environment: Mapping[str, str]) -> None:
-        control, traffic = sweep._attempt.schedule.control, sweep._attempt.action_traffic
+        control, commands = sweep._attempt.schedule.control, sweep._attempt.commands
         ending = self._run_action(sweep, words, environment)
         if ending.had_leftovers and not sweep._attempt.faults.struck:
-            traffic.has_leftovers = True
+            commands.has_leftovers = True
         # A control that kills the command must keep its damage.
         is_interrupted = self._is_killed or (ending.code and _was_locked_out(sweep))
         while is_interrupted and DATA in _placeholders_in(words) and not control:
-            traffic.has_rerun = True
+            commands.has_rerun = True
             ending = self._run_action(sweep, words, environment)
             if ending.code and not self._is_killed:
                 error = last_relevant_line(ending.output) or ending.status
-                traffic.failed_rerun = traffic.failed_rerun or error
+                commands.failed_rerun = commands.failed_rerun or error
                 raise CommandFailed(f"it failed when it was run again: {error}")
             is_interrupted = self._is_killed
         if ending.code:
@@ -135,12 +135,9 @@ class CommandTest:
         control = sweep._attempt.schedule.control
         is_alone = self.has_one_action and not (control and control.kind == "double")
         self._is_killed = False
-        with sweep._attempt.action_traffic.recording(
-            _expand(sweep, words),
-            reports_files=is_alone,
-            guards_files=DATA in _placeholders_in(words),
-        ) as argv:
-            return self._run(words[0], argv, environment)
+        argv = _expand(sweep, words)
+        traced = sweep._attempt.commands.traced(argv) if is_alone else argv
+        return self._run(words[0], traced, environment)
 
     def _run(self, name: str, argv: Sequence[str], environment: Mapping[str, str]) -> _Exit:
         with tempfile.TemporaryFile() as output:
@@ -223,14 +220,11 @@ async def _kill_other_processes(first: int) -> bool:
 
 def _other_processes(first: int) -> set[tuple[int, int]]:
     """Return the PIDs and start times of the descendants. The tracer also shows orphaned ones."""
-    family = with_descendants([first])
-    tracer = _tracer_of(first)
-    has_own_tracer = tracer not in (0, _tracer_of(os.getpid()))
+    family = with_descendants([first]).union(inside.current().traced_with(first))
     return {
         (process.pid, process.start)
         for process in procfs.processes()
-        if process.pid != first
-        and (process.pid in family or (has_own_tracer and _tracer_of(process.pid) == tracer))
+        if process.pid != first and process.pid in family
     }
 
 
@@ -240,13 +234,6 @@ def _has_members(group: int) -> bool:
     except OSError:
         return False
     return any(process.group == group and process.alive for process in procfs.processes())
-
-
-def _tracer_of(pid: int) -> int:
-    try:
-        return int(status_of(pid)["TracerPid"])
-    except (OSError, KeyError):
-        return 0
 
 
 def _placeholders_in(words: Sequence[str]) -> set[str]:

@@ -17,9 +17,8 @@ from __future__ import annotations
 import os
 import shlex
 import threading
-import time
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final, Protocol, Self
 
@@ -33,13 +32,7 @@ from splitbrain.campaigns.sweep.parallel.copies import CopyCommand
 from splitbrain.campaigns.sweep.parallel.cost import Estimate, Meter
 from splitbrain.campaigns.sweep.parallel.jobs import Job, Jobs, assign
 from splitbrain.campaigns.sweep.parallel.machine import Neighbors
-from splitbrain.campaigns.sweep.parallel.sharing import (
-    Footprint,
-    Surroundings,
-    common_items,
-    footprint_of,
-    output_files,
-)
+from splitbrain.campaigns.sweep.permissions import create_sweep_directory
 from splitbrain.campaigns.sweep.planning.failed_starts import FailedStartLead, faults_cause
 from splitbrain.campaigns.sweep.remarks import COUNTED, OMITTED, Reason, Remark
 from splitbrain.campaigns.sweep.searching.batch import AttemptBatch
@@ -53,7 +46,7 @@ from splitbrain.campaigns.sweep.searching.time_limit import (
     grace_s,
     position_of,
 )
-from splitbrain.campaigns.sweep.searching.trials import SweepTrials, Tried
+from splitbrain.campaigns.sweep.searching.trials import UNTRACED_LIMIT, SweepTrials, Tried
 from splitbrain.campaigns.sweep.settings import LEADS, SweepSettings
 from splitbrain.campaigns.sweep.states.starter import Language
 from splitbrain.campaigns.sweep.verdicts.conclusion import conclude
@@ -63,20 +56,20 @@ from splitbrain.campaigns.sweep.verdicts.reasons import DRY_RUN
 from splitbrain.env.masked_files import mask_files
 from splitbrain.env.removal import remove_directory
 from splitbrain.env.signals import Signals
+from splitbrain.errors import HostError
 from splitbrain.masking import masked_command
 from splitbrain.results.baselines import missing_writes_text
 from splitbrain.results.provenance import current_build
-from splitbrain.results.runs import at_work, fresh_directory
+from splitbrain.results.runs import at_work
 from splitbrain.results.sweep_page import write_sweep_page
-from splitbrain.results.sweep_summary import append_to_step_summary
+from splitbrain.results.sweep_summary import STEP_SUMMARY, append_to_step_summary, warnings_of
 from splitbrain.results.sweeps import SweepRecord, sweep_text
 from splitbrain.results.text import plural, visible
 from splitbrain.results.verdict_layout import Form, Label
 from splitbrain.runner.checking.evaluation import EXIT_CODES
+from splitbrain.substrates.sandbox import inside
 
 _PROGRESS_S: Final = 1.0
-_TICK_NS: Final = 10_000_000
-"""The timestamps of files can lag behind the clock by this much."""
 
 
 class Driven(Protocol):
@@ -107,6 +100,7 @@ class Sweeper:
     """One sweep. Nothing is started before the first ``begin``.
 
     At its time limit, ``SweepOverdue`` is raised wherever the test is, and ends the ``with`` block.
+    So does any error after the sandbox has refused something, which the verdict then names.
 
     Args:
         only: a single attempt to make after the first recording.
@@ -176,8 +170,9 @@ class Sweeper:
         self._is_batch = False
         self._traced_attempts = 0
         self._reported_growth = 0
-        self._surroundings = Surroundings(0, store.absolute(), output_files())
-        self._footprints: list[Footprint] = []
+        self._sandbox = inside.current()
+        self._fixed_ports: list[set[int]] = []
+        """Those of each recording."""
         self._activity = "starting the servers"
         self._is_over = threading.Event()
         self._resources = ExitStack()
@@ -232,6 +227,7 @@ class Sweeper:
         return masked_command(shlex.split(self._unmasked_command(texts)))
 
     def __enter__(self) -> Self:
+        self._sandbox.layers.keep()
         self._signals = self._resources.enter_context(Signals())
         progress = threading.Thread(target=self._show_progress, daemon=True)
         progress.start()
@@ -244,7 +240,8 @@ class Sweeper:
         self._signals.ignore()
         self._limit.cancel()
         self._finish(error)
-        return isinstance(error, SweepOverdue)
+        is_explained = self._trials.has_escape and isinstance(error, Exception)
+        return is_explained or isinstance(error, SweepOverdue)
 
     def _describe_overrun(self, thread: threading.Thread) -> str:
         """This runs in another thread, while the test is still blocked."""
@@ -307,7 +304,7 @@ class Sweeper:
         findings = self._trials.findings
         with self._resources, self._turn:
             self._jobs.dismiss()
-            self._jobs.add_escapes(self._executor.bypasses)
+            self._jobs.add_escapes({*self._executor.bypasses, *self._executor.events.outside()})
             self._activity = "cleaning up"
             if self._tried is not None:
                 self._add_own_attempt(self._tried)
@@ -396,9 +393,7 @@ class Sweeper:
             self._search.end_early()
             return
         if trials.only is None and trials.settings.jobs != 1:
-            self._activity = "checking whether copies would share files or ports"
-            suspected, trials.findings.shared_logs = common_items(*self._footprints[-2:])
-            self._jobs.open(suspected, self._surroundings._replace(since_ns=time.time_ns()))
+            self._jobs.open(set.intersection(*self._fixed_ports[-2:]))
         yield from self._search.sweep(lambda: self._jobs.is_parallel)
 
     def begin(self) -> Sweep:
@@ -425,10 +420,8 @@ class Sweeper:
         sweep = self._executor.begin(assignment)
         if not self._executor.can_preload:
             self._trials.may_preload = False
-        if self._executor.tracer_problem and self._trials.uses_ptrace:
-            self._trials.give_up_tracers(
-                self._executor.tracer_problem, may_keep_seccomp=self._executor.can_use_seccomp
-            )
+        if self._executor.tracer_problem and self._trials.is_traced:
+            self._trials.give_up_tracers(self._executor.tracer_problem)
         return sweep
 
     def end(self, error: BaseException | None) -> None:
@@ -438,8 +431,6 @@ class Sweeper:
         self._executor.end(error)
         if self._next.purpose == "recording":
             self._meter.note_memory()
-            if self._trials.settings.jobs != 1:
-                self._footprints.append(footprint_of(self._application, self._surroundings))
         self._tried = self._executor.store(self._unnumbered)
 
     def amend(self, error: BaseException) -> None:
@@ -477,13 +468,15 @@ class Sweeper:
         tried = self._tried
         bypasses = self._executor.bypasses
         self._executor.stop()
-        self._jobs.add_escapes(bypasses)
+        self._sandbox.layers.reset()
+        self._jobs.add_escapes({*bypasses, *self._executor.events.outside()})
         self._turn.close()
+        ports = self._executor.events.take_fixed_ports()
         if tried is not None:
             self._add_own_attempt(tried)
             if tried.trace.schedule == NO_FAULTS:
                 self._meter.add(tried.attempt)
-        self._surroundings = self._surroundings._replace(since_ns=time.time_ns() - _TICK_NS)
+                self._fixed_ports.append(ports)
         return tried
 
     def _add_own_attempt(self, tried: Tried) -> None:
@@ -495,13 +488,15 @@ class Sweeper:
                 self._records.add(tried.trace.finished, self._unnumbered, is_parallel=False)
         self.own_attempts.append(tried.trace.finished.record.number)
 
-    def _open(self) -> None:
-        resources, store = self._resources, self._store
-        with fresh_directory(store / "sweep", store, "a sweep directory") as directory:
-            (directory / "runs").mkdir()
+    def _create_directory(self) -> Path:
+        directory = create_sweep_directory(self._store / "sweep", self._store, "runs")
         self._records.directory = directory
-        resources.enter_context(at_work(directory))
+        self._resources.enter_context(at_work(directory))
         self._records.save()
+        return directory
+
+    def _open(self) -> None:
+        resources, directory = self._resources, self._create_directory()
         resources.callback(mask_files, directory)
         resources.callback(self._jobs.close)
         resources.callback(self._executor.close)
@@ -520,8 +515,11 @@ class Sweeper:
 
     def _report_escapes(self) -> None:
         findings = self._trials.findings
+        if self.directory is None:  # a fixture has failed before the application could start
+            self._create_directory()
         findings.escapes = self._trials.bypasses.gaps()
-        findings.advice = list(self._trials.bypasses.advice())
+        flags = self._flags
+        findings.advice = list(self._trials.bypasses.advice(flags.exclude, flags.writable))
         findings.obstacle = findings.escapes[0]
         findings.gaps += findings.escapes
         last = self._records.attempts[-1:]
@@ -540,12 +538,11 @@ class Sweeper:
             text = assumption(trials.habits.random_names)
             findings.remarks.append(Remark(Label.ASSUMED, text, COUNTED))
         if failures := trials.tracer_failures:
-            method = "ptrace" if trials.uses_ptrace else "seccomp"
             text = (
-                f"{plural(len(failures), 'attempt')} failed under the tracer ({method}), but passed "
+                f"{plural(len(failures), 'attempt')} failed under the tracer (ptrace), but passed "
                 f"without it, such as attempt {failures[0].record.number}"
             )
-            limit = f"in those repetitions, {self._application.untraced_limit}"
+            limit = f"in those repetitions, {UNTRACED_LIMIT}"
             findings.tracer_remarks += [Remark(Label.WARNING, text), Remark("", limit)]
         programs = set(self._application.programs)
         services = self._application.services.items()
@@ -585,4 +582,6 @@ class Sweeper:
         )
         if self.directory is not None:
             write_sweep_page(self.directory)
-        append_to_step_summary(self.record)
+        if warnings_of(self.record) and (summary := os.environ.get(STEP_SUMMARY)):
+            with suppress(OSError, HostError), self._sandbox.writing(Path(summary).parent):
+                append_to_step_summary(self.record)

@@ -28,10 +28,12 @@ from splitbrain.results.text import visible
 from splitbrain.substrates.user_namespace import exit_with_parent
 
 PYTEST_ATTEMPT: Final = "--splitbrain-attempt"
+_NO_SANDBOX: Final = "--splitbrain-no-sandbox"
 _TAIL_LINES: Final = 8
 _PYTEST_CONFIGURATION: Final = (
     *("-c", "--config-file", "--rootdir", "--confcutdir", "--import-mode"),
     *("-o", "--override-ini", "-p", "-W", "--pythonwarnings", "--ds", "--dc", "--asyncio-mode"),
+    *("--splitbrain-exclude", "--splitbrain-writable"),
 )
 """The options that a repeat command keeps, because a test may behave differently without them."""
 
@@ -44,11 +46,16 @@ def split_configuration(arguments: Sequence[str]) -> tuple[list[str], list[str]]
         name = word.partition("=")[0] if word.startswith("--") else word[:2]
         if word in _PYTEST_CONFIGURATION:
             kept += [word, next(words, "")]
-        elif name in _PYTEST_CONFIGURATION:
+        elif name in (*_PYTEST_CONFIGURATION, _NO_SANDBOX):
             kept.append(word)
         else:
             others.append(word)
     return kept, others
+
+
+def launcher_of(arguments: Sequence[str]) -> list[str]:
+    """Return the words that precede these arguments."""
+    return ["pytest"] if _NO_SANDBOX in arguments else ["splitbrain", "pytest"]
 
 
 @dataclass(frozen=True)
@@ -66,6 +73,13 @@ class Repetition:
     @property
     def is_pytest(self) -> bool:
         return self.words[0] == "pytest"
+
+    @property
+    def command(self) -> list[str]:
+        """The words to run. Even a command that an older version has stored gets the sandbox."""
+        return (
+            [*launcher_of(self.words), *self.words[1:]] if self.is_pytest else list(self.words)
+        )
 
     def of_attempt(self, steps: Sequence[str]) -> Repetition:
         return Repetition(tuple(_with_attempt(self.words, _restored(steps))), self.directory)
@@ -88,11 +102,11 @@ def repetition_of(path: Path) -> Repetition:
     if sweep == path and record.failure is None and not record.leads:
         raise RequestError(_without_failure(path, record))
     try:
-        words = command_words(record.command or record.repeat_command)
+        words = _words_of(record.command or record.repeat_command)
         if sweep == path and record.failure is None:
-            words = command_words(record.leads[0].repeat_command)
+            words = _words_of(record.leads[0].repeat_command)
         elif sweep == path or path.resolve().name == str(record.failure):
-            words = command_words(record.repeat_command)
+            words = _words_of(record.repeat_command)
         elif words:
             words = _with_attempt(words, _steps(path, record))
     except ValueError as error:
@@ -107,6 +121,11 @@ def repetition_of(path: Path) -> Repetition:
         raise MalformedFile(sweep / SWEEP_FILE, None, problem)
     words = _restored(words)
     return Repetition(tuple(words), _project_of(sweep, Path(record.working_directory), words))
+
+
+def _words_of(command: str) -> list[str]:
+    words = command_words(command)
+    return words[1:] if words[:2] == ["splitbrain", "pytest"] else words
 
 
 def _restored(words: Sequence[str]) -> list[str]:
@@ -203,7 +222,7 @@ def run_pytest(
     """
     with temporary_directory("splitbrain-replay-") as scratch:
         junit = Path(scratch, "junit.xml")
-        arguments = ["-m", *repetition.words, f"--junitxml={junit}"]
+        arguments = ["-m", *repetition.command, f"--junitxml={junit}"]
         if store is not None:
             arguments.append(f"--splitbrain-results-dir={store.absolute()}")
         if verbose:
@@ -226,7 +245,7 @@ def run_quietly(repetition: Repetition, store: Path) -> Path:
     with temporary_directory("splitbrain-replay-") as scratch:
         junit, log = Path(scratch, "junit.xml"), Path(scratch, "output")
         if repetition.is_pytest:
-            arguments = ["-m", *repetition.words, f"--junitxml={junit}"]
+            arguments = ["-m", *repetition.command, f"--junitxml={junit}"]
             arguments.append(f"--splitbrain-results-dir={store.absolute()}")
         else:
             arguments = ["-P", "-m", *repetition.words, f"--results-dir={store.absolute()}"]

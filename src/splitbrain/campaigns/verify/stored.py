@@ -213,7 +213,7 @@ def _attempt_plan(path: Path, request: VerifyRequest, display: Display) -> _Plan
         )
     build = AttemptBuild(path, request.store)
     directory = build.repetition.directory or Path.cwd()
-    display.note(f"running in {directory}: {masked_command(build.repetition.words)}")
+    display.note(f"running in {directory}: {masked_command(build.repetition.command)}")
     record = record_of(build.directory, build.identity)
     if not record.rate.tried:
         record = replace(record, rate=build.rate)

@@ -1,7 +1,4 @@
-"""Finds the local socket that receives what is sent to an IP address, in the tables of ``/proc``.
-
-Keepers import this file as a top-level module, so it uses only the standard library.
-"""
+"""Finds the local socket that receives what is sent to an IP address, in the tables of ``/proc``."""
 
 from __future__ import annotations
 
@@ -54,21 +51,37 @@ def listeners(protocol: str) -> Iterator[tuple[str, int, int]]:
                 yield host, int(port, 16), int(fields[_INODE])
 
 
-def unix_names(inodes: Collection[int]) -> Iterator[str]:
-    """Yield the real path, or ``@NAME``, of each of these sockets that is a bound Unix socket."""
+def _unix_sockets() -> Iterator[tuple[int, str]]:
+    """Yield the inode of each Unix socket that has a name, with its path or ``@NAME``."""
     with open("/proc/net/unix", "rb") as lines:
         next(lines)
         for line in lines:
             inode, *names = line.rstrip(b"\n").split(maxsplit=7)[6:] or [b""]
-            if inode.isdigit() and int(inode) in inodes:
-                for name in map(os.fsdecode, names):
-                    yield name if name.startswith("@") else os.path.realpath(name)
+            if inode.isdigit() and names:
+                yield int(inode), os.fsdecode(names[0])
+
+
+def unix_names(inodes: Collection[int]) -> Iterator[str]:
+    """Yield the real path, or ``@NAME``, of each of these sockets that is a bound Unix socket."""
+    for inode, name in _unix_sockets():
+        if inode in inodes:
+            yield name if name.startswith("@") else os.path.realpath(name)
+
+
+def unix_paths() -> Iterator[str]:
+    """Yield the absolute paths to which Unix sockets were bound."""
+    return (name for _, name in _unix_sockets() if name.startswith("/"))
+
+
+def find_abstract(name: str) -> set[int]:
+    """Return the inodes of the socket ``@NAME``, and of the connections that it has accepted."""
+    return {inode for inode, own in _unix_sockets() if own == name}
 
 
 def accepts(bound_host: str, host: str) -> bool:
     """Whether a socket that is bound to the first address receives what is sent to the second."""
     if bound_host == _ANY_V6 or (bound_host == _ANY_V4 and ":" not in host):
-        return is_loopback(host) or _is_local(host)
+        return is_local(host)
     return bound_host == host
 
 
@@ -81,11 +94,14 @@ def find_listener(protocol: str, host: str, port: int) -> int:
     return 0
 
 
-def _is_local(host: str) -> bool:
+def is_local(host: str) -> bool:
+    """Whether an IP address is this machine's own. The kernel then also uses it as the source."""
+    if is_loopback(host):
+        return True
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.bind((host, 0))
+            probe.connect((host, 1))  # sends nothing
+            return bool(probe.getsockname()[0] == host)
     except OSError:
         return False
-    return True

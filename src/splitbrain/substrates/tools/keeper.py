@@ -33,16 +33,8 @@ _PR_SET_CHILD_SUBREAPER = 36
 _PR_SET_PTRACER = 0x59616D61
 
 
-def main(
-    before_exec: Callable[[], None] | None = None,
-    wait: Callable[[], tuple[int, int]] | None = None,
-) -> None:
-    """Run the program given by the arguments.
-
-    Args:
-        before_exec: called in the program's process.
-        wait: replaces ``os.wait``.
-    """
+def main(before_exec: Callable[[], None] | None = None) -> None:
+    """Run the program given by the arguments. ``before_exec`` is called in its process."""
     cgroup = os.environ.pop(KEEPER_CGROUP, "")
     clock_agent = os.environ.pop(CLOCK_AGENT, "")
     if directory := os.environ.pop(WORKING_DIRECTORY, None):
@@ -73,7 +65,7 @@ def main(
         _report("errno", error.errno or 0)
         _exit(cgroup)
     else:
-        keep(program.pid, cgroup, wait)
+        keep(program.pid, cgroup)
 
 
 def prepare(cgroup: str) -> None:
@@ -92,12 +84,12 @@ def enter(cgroup: str) -> None:
         _ignore_errors(_enter, cgroup)
 
 
-def keep(program: int, cgroup: str, wait: Callable[[], tuple[int, int]] | None = None) -> None:
+def keep(program: int, cgroup: str) -> None:
     """Report the program's PID and exit code, and exit after its last descendant."""
     _report("pid", program)
     with contextlib.suppress(ChildProcessError):
         while True:
-            pid, status = (wait or os.wait)()
+            pid, status = os.wait()
             if pid == program:
                 _report("code", os.waitstatus_to_exitcode(status))
     _exit(cgroup)

@@ -21,6 +21,7 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import NodeFailed
+from splitbrain.substrates.sandbox.messages import CALLER, SETUP
 from splitbrain.systems.cluster import DeployedCluster
 from splitbrain.systems.lifecycle import start_system
 from splitbrain.systems.stack.commands import Commands, CommandSystem
@@ -212,6 +213,7 @@ class RunningStack(RunningComposite):
         if log:
             self._steps[name] += f", whose log is {log}"
             argv = ("sh", "-c", _WITH_OUTPUT_FILE, str(log), *argv)
+            argv = ("env", f"{CALLER}={name}{SETUP}", *argv)  # for the sandbox of a sweep
         result = await self._testbed.node(node).exec(
             argv, timeout_s=RunOptions.of(self._services[name].spec).ready_seconds
         )

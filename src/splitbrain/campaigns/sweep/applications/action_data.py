@@ -21,11 +21,7 @@ _LINK: Final = f"{CLIENT}->{FILES}"
 
 
 class ActionData:
-    """Belongs to one copy of the application, whose ``files`` remove it at the end.
-
-    The results directory is usually inside the user's project, so this one is elsewhere. Otherwise, a
-    tool such as git would find the project's repository if a kill had left its own incomplete.
-    """
+    """Belongs to one copy of the application, whose ``files`` remove it at the end."""
 
     links: Final = {_LINK: (CLIENT, FILES)}
 

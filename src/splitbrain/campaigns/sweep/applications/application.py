@@ -56,25 +56,23 @@ class StopPolicy(NamedTuple):
 
 
 class Bypass(NamedTuple):
-    """Traffic that the kernel has seen, and the proxy has not.
+    """Traffic that has not gone through the proxy, or a change that the sandbox has refused.
 
     Attributes:
-        caller: a service, ``client``, or "" if the kernel no longer shows who connected.
-        callee: a service, or else an address such as ``10.0.0.7:443`` or the path of a socket.
+        caller: a service, ``client``, or "" if the kernel does not show who connected.
+        callee: a service or ``client``, or else an address such as ``10.0.0.7:443`` or a path.
         route: how the callee was reached, as in ``at its own port`` or ``over UDP``.
+        kind: one of the sandbox's ``Event``, or ``blocked`` by the firewall of a container.
+        sender: names the caller in a sentence, unless that is simply the service.
+        address: that of a ``direct`` call.
     """
 
     caller: str
     callee: str
     route: str
-
-
-class LocalProgram(NamedTuple):
-    """A program that shares this machine's files and ports, with those that are reserved for it."""
-
-    pids: Collection[int]
-    ports: Collection[int]
-    data_dir: str
+    kind: str = "direct"
+    sender: str = ""
+    address: str = ""
 
 
 class ProgramFiles(NamedTuple):
@@ -105,9 +103,6 @@ class SweptApplication(Protocol):
         volatile: the servers whose data a snapshot may not hold.
         has_snapshot: whether ``save_snapshot`` has succeeded.
         ports: those of 127.0.0.1 at which the proxy and the nodes listen.
-        untraced_limit: describes what is not tested if the programs run without their tracers.
-        limit_without_ptrace: describes what is not tested if the tracers use only seccomp, or is
-            empty if they cannot.
     """
 
     spec: TestSpec
@@ -124,8 +119,6 @@ class SweptApplication(Protocol):
     volatile: frozenset[str]
     has_snapshot: bool
     ports: Collection[int]
-    untraced_limit: str
-    limit_without_ptrace: str
     proxies: Proxies
 
     async def open(self, directory: Path, label: str, journal: Journal) -> None:
@@ -148,13 +141,8 @@ class SweptApplication(Protocol):
             omitted_setups: the ``setups`` that do not run. Services that wait for them do not start.
         """
 
-    def trace(
-        self, *, is_enabled: bool, includes_servers: bool = False, uses_ptrace: bool = True
-    ) -> None:
-        """Choose whether programs are launched under their tracers from now on.
-
-        If that changes for the servers, the next ``start`` restarts them.
-        """
+    def trace(self, *, is_enabled: bool) -> None:
+        """Choose whether programs are launched under their tracers from now on."""
 
     def has_tracer(self) -> bool:
         """Return whether any node can run under a tracer, as far as is known."""
@@ -203,13 +191,7 @@ class SweptApplication(Protocol):
         """Return whether any of these nodes is computing, or waits for a CPU or the disk."""
 
     async def bypasses(self) -> Collection[Bypass]:
-        """Return what has bypassed the proxy since the previous call, or since ``start``.
-
-        That is each connection that was opened, or on which the caller sent data, in that time.
-        """
-
-    def local_programs(self) -> Sequence[LocalProgram]:
-        """Return the programs that do not run in containers."""
+        """Return what containers have sent past the proxy, since the previous call or ``start``."""
 
     def remarks(self) -> Sequence[Remark]:
         """Return the lines that the verdict must have, such as the roles."""

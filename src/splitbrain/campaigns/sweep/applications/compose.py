@@ -19,7 +19,6 @@ from urllib.parse import quote
 from splitbrain.campaigns.sweep.applications.application import (
     FILE_BYTES_MAX,
     Bypass,
-    LocalProgram,
     ProgramFiles,
     StopPolicy,
     SweptServer,
@@ -50,6 +49,7 @@ from splitbrain.substrates.docker.image import connect
 from splitbrain.substrates.proxy import LinkSpec
 from splitbrain.substrates.proxy.client import Proxies
 from splitbrain.substrates.real.testbed import HOST, gather_all
+from splitbrain.substrates.sandbox.inside import own_work
 from splitbrain.systems.stack.running import Starter, log_reference
 
 if TYPE_CHECKING:
@@ -89,11 +89,6 @@ class ComposeApplication:
     servers: Mapping[str, SweptServer] = {}
     replicas: Mapping[str, Replicas] = {}
     given_data = frozenset[str]()
-    limit_without_ptrace = ""
-    untraced_limit = (
-        "changes to files got no faults, and neither they nor the connections of an action's "
-        "command were observed"
-    )
     _replica: ProjectReplica
     _roles: Roles
     _bypasses: ComposeBypasses
@@ -109,7 +104,8 @@ class ComposeApplication:
         ready_s: float | None = None,
     ) -> None:
         self._ready_s = ready_s or READY_S
-        project = Project(files)
+        with own_work():  # Compose may query Docker
+            project = Project(files)
         self._project = project
         for name in (*protect, *passive):
             if name not in project.services:
@@ -334,11 +330,9 @@ class ComposeApplication:
         ]
         await self._bring_up(self._started, starter, from_snapshot=from_snapshot)
 
-    def trace(
-        self, *, is_enabled: bool, includes_servers: bool = False, uses_ptrace: bool = True
-    ) -> None:
+    def trace(self, *, is_enabled: bool) -> None:
         for container in self._replica.containers.values():
-            container.is_tracing = is_enabled and uses_ptrace
+            container.is_tracing = is_enabled
 
     def has_tracer(self) -> bool:
         return any(container.has_tracer for container in self._replica.containers.values())
@@ -554,9 +548,6 @@ class ComposeApplication:
 
     async def bypasses(self) -> Collection[Bypass]:
         return await self._bypasses.take()
-
-    def local_programs(self) -> Sequence[LocalProgram]:
-        return ()
 
     def remarks(self) -> Sequence[Remark]:
         if not hasattr(self, "_bypasses"):

@@ -157,7 +157,10 @@ class ComposeBypasses:
         router = self._replica.router
         if packet == LOST:
             return Bypass(
-                caller, "an unknown address", "with more packets than could be logged"
+                caller,
+                "an unknown address",
+                "with more packets than could be logged",
+                "blocked",
             )
         port = f" (port {packet.port})" if packet.port else ""
         for other, callee in self._services.items():
@@ -170,7 +173,7 @@ class ComposeBypasses:
         if not host:
             host = f"[{packet.host}]" if ":" in packet.host else packet.host
         address = f"{host}:{packet.port}" if packet.port else host
-        return Bypass(caller, address, f"over {packet.protocol}, which the copy blocked")
+        return Bypass(caller, address, f"over {packet.protocol}", "blocked")
 
     async def _socket_findings(self) -> list[_Finding]:
         if not self._shared:

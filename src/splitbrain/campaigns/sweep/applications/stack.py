@@ -16,16 +16,15 @@ from typing import Any, Final, cast
 from msgspec.structs import replace
 
 from splitbrain.campaigns.sweep.applications.action_data import DATA, ActionData
+from splitbrain.campaigns.sweep.applications.actions import reason_not_to_trace
 from splitbrain.campaigns.sweep.applications.application import (
     Bypass,
-    LocalProgram,
     ProgramFiles,
     StopPolicy,
     SweptServer,
     are_busy,
+    unrecorded_files_remark,
 )
-from splitbrain.campaigns.sweep.applications.bypasses import BypassFinder
-from splitbrain.campaigns.sweep.applications.destinations import NodePorts
 from splitbrain.campaigns.sweep.applications.directories import read_directory
 from splitbrain.campaigns.sweep.applications.replicas import Replicas
 from splitbrain.campaigns.sweep.applications.stack_servers import (
@@ -39,9 +38,8 @@ from splitbrain.contracts.deployment import accepts_connections
 from splitbrain.contracts.services import ready_seconds_of
 from splitbrain.contracts.testbed import Journal, Node, RunInfo
 from splitbrain.env.random import Random
-from splitbrain.errors import CannotError, HostError, NodeFailed, RequestError
+from splitbrain.errors import CannotError, HostError, RequestError
 from splitbrain.harness.setup import LoopPacer
-from splitbrain.results.verdict_layout import Label
 from splitbrain.runner.catalog import Catalog, make_system, with_system_options
 from splitbrain.runner.specify import make_spec
 from splitbrain.substrates.addresses import split_address
@@ -53,7 +51,10 @@ from splitbrain.substrates.proxy.client import Proxies
 from splitbrain.substrates.real.disk import LocalDisk
 from splitbrain.substrates.real.node import RealNode
 from splitbrain.substrates.real.preloading import Preloader
+from splitbrain.substrates.real.process import ProcessHost, ProcessInstance
 from splitbrain.substrates.real.testbed import HOST, gather_all
+from splitbrain.substrates.sandbox import inside
+from splitbrain.substrates.sandbox.messages import CALLER
 from splitbrain.systems.stack.commands import OutsideView
 from splitbrain.systems.stack.definition import (
     Service,
@@ -132,19 +133,11 @@ class StackApplication:
     services: Mapping[str, tuple[str, ...]]
     links: Mapping[str, tuple[str, str]]
     proxies: Proxies
-    ports: Collection[int]
+    ports: Collection[int] = ()
     action_files: Mapping[str, object] | None = None
     servers: Mapping[str, SweptServer] = {}
     replicas: Mapping[str, Replicas] = {}
     volatile = frozenset[str]()
-    limit_without_ptrace = (
-        "changes to files were not observed, and got no faults; connections were still observed, "
-        "through seccomp, except in the repetitions of a failure"
-    )
-    untraced_limit = (
-        "changes to files were not observed, and got no faults; writes outside the stack may have "
-        "happened in every attempt, because only TCP connections that stayed open were observed"
-    )
     _running: RunningStack
     _view: OutsideView
     _reader_view: OutsideView
@@ -204,11 +197,11 @@ class StackApplication:
         self._restorers: list[_Restorer] = []
         self._snapshot_restorers: list[_Restorer] = []
         self._preloaders: list[Preloader] = []
-        self._finder: BypassFinder | None = None
         self._is_fresh = True
-        self._must_restart_servers = False
-        self._server_problem = ""
-        """Describes a start of the servers that has failed only under their tracers."""
+        self._is_tracing = True
+        self._has_tracer = False
+        self._gaps: dict[str, str] = {}
+        """Why the files of a service are not traced."""
 
     @property
     def _bed(self) -> LocalTestbed:
@@ -232,7 +225,11 @@ class StackApplication:
         self.proxies = testbed.net.proxies
         self._preloaders = [Preloader(testbed.node(name).host) for name in self.programs]
         links = await self._open_links(("", *server.ports)) | await self._open_reader_links()
-        self._finder = BypassFinder(await self._members(), links, self.proxies.counts)
+        for service, names in self.services.items():
+            for name in names:
+                is_traced = service in self._commands and service not in self.protected
+                files = await self._open_file_link(name) if is_traced else None
+                self._wrap_launches(service, testbed.node(name).host, files)
         if self._has_action_data:
             self._action_data = ActionData(testbed.files)
             shared = [testbed.node(name).data_dir for name in self.programs]
@@ -248,12 +245,7 @@ class StackApplication:
             pacer=LoopPacer(testbed),
             logs=directory / "logs",
         )
-        try:
-            await self._start_servers()
-        except NodeFailed as error:
-            if not await self._start_servers_untraced():
-                raise
-            self._server_problem = str(error).partition("\n")[0]
+        await self._start_servers()
         self._restorers = await self._save_servers()
         for name, restore in zip(self._servers, self._restorers, strict=True):
             await self._expose_to_faults(name, restore)
@@ -271,23 +263,6 @@ class StackApplication:
     async def _start_servers(self) -> None:
         async with self._time_limit(ready_seconds_of(self._system, self.spec)):
             await self._running.bring_up(self._servers)
-
-    async def _start_servers_untraced(self) -> bool:
-        """Begin again, and return whether the servers start without their tracers."""
-        assert self._finder is not None
-        with contextlib.suppress(CannotError):
-            await self._running.stop()
-            await gather_all(node.kill() for node in self._server_nodes())
-            self._bed.crashes()
-            for node in self._server_nodes():
-                clear_directory(node.data_dir)
-            self._finder.destinations.untraced.update(self._servers)
-            await self._start_servers()
-            return True
-        return False
-
-    def _server_nodes(self) -> list[Node]:
-        return [self.node(node) for name in self._servers for node in self.services[name]]
 
     async def mount_disks(self) -> Mapping[str, DiskClient]:
         disks = {}
@@ -334,7 +309,7 @@ class StackApplication:
         return ends | {link.name: (opened[link.name], link.port) for link in specs.values()}
 
     async def _open_reader_links(self) -> dict[str, tuple[int, int]]:
-        """A direct connection to a server would look like one that bypasses the proxy."""
+        """The commands of starter checks also use these links, whose calls are not reported."""
         specs = {
             node: LinkSpec(
                 name=proxy_name((_READER, node), ""), port=_ports_of(self.node(node))[0]
@@ -347,17 +322,23 @@ class StackApplication:
         self._reader_view = OutsideView(self._stack, self._system.systems, addresses, self._bed)
         return {link.name: (opened[link.name], link.port) for link in specs.values()}
 
-    async def _members(self) -> list[NodePorts]:
-        members = []
-        for service, names in self.services.items():
-            for node in map(self._bed.node, names):
-                member = NodePorts(
-                    service, node.host, _ports_of(node), service in self._commands
-                )
-                if member.is_program and service not in self.protected:
-                    member = member._replace(files=await self._open_file_link(node.name))
-                members.append(member)
-        return members
+    def _wrap_launches(
+        self, service: str, host: ProcessHost, files: Mapping[str, object] | None
+    ) -> None:
+        """Name a node's processes for the sandbox. With ``files``, also trace them."""
+        launch = host.launcher
+
+        async def launch_named(argv: Sequence[str], **options: Any) -> ProcessInstance:
+            options["environment"] = {**options["environment"], CALLER: service}
+            if files and self._is_tracing:
+                if reason := reason_not_to_trace(argv[0], os.environ | options["environment"]):
+                    self._gaps[service] = reason
+                elif prefix := inside.current().tracing_prefix(service, files, is_keeper=True):
+                    options["command_prefix"] = prefix
+                    self._has_tracer = True
+            return await launch(argv, **options)
+
+        host.launcher = launch_named
 
     async def _open_file_link(self, name: str) -> dict[str, object]:
         """Make a program's changes to files calls. Return the arguments for its tracer."""
@@ -395,9 +376,6 @@ class StackApplication:
         from_snapshot: bool = False,
         omitted_setups: Collection[str] = (),
     ) -> None:
-        if self._must_restart_servers:  # restoring their data starts them again
-            self._must_restart_servers = False
-            await gather_all(node.stop() for node in self._server_nodes())
         if not self._is_fresh:
             for name in self.programs:
                 clear_directory(self._bed.node(name).data_dir)
@@ -407,33 +385,17 @@ class StackApplication:
         await gather_all(replicas.catch_up() for replicas in self.replicas.values())
         if self._action_data is not None:
             await self._action_data.reset()
-        assert self._finder is not None
-        self._finder.begin_attempt()
         await gather_all(
             preloader.begin(may_preload=may_preload) for preloader in self._preloaders
         )
         async with self._time_limit(None):
             await self._running.bring_up(self._commands, starter, omitted_setups)
 
-    def trace(
-        self, *, is_enabled: bool, includes_servers: bool = False, uses_ptrace: bool = True
-    ) -> None:
-        assert self._finder is not None
-        destinations = self._finder.destinations
-        services = set(self._commands)
-        if includes_servers and not self._server_problem:
-            services.update(self._servers)
-        for exempt, applies in (
-            (destinations.untraced, is_enabled),
-            (destinations.without_ptrace, uses_ptrace),
-        ):
-            changed = services & exempt if applies else services - exempt
-            exempt.symmetric_difference_update(changed)
-            self._must_restart_servers |= not changed.isdisjoint(self._servers)
+    def trace(self, *, is_enabled: bool) -> None:
+        self._is_tracing = is_enabled
 
     def has_tracer(self) -> bool:
-        assert self._finder is not None
-        return not self._finder.destinations.unrecorded.issuperset(self.services)
+        return self._has_tracer
 
     async def save_snapshot(self) -> None:
         nodes = [self._bed.node(name) for name in self.programs]
@@ -492,8 +454,6 @@ class StackApplication:
                 )
 
     async def close(self) -> None:
-        if self._finder is not None:
-            self._finder.close()
         if self._testbed is not None:
             try:
                 await gather_all(self._bed.node(name).kill() for name in self.programs)
@@ -527,24 +487,10 @@ class StackApplication:
         return await are_busy(pid for name in nodes for pid in self.pids(name))
 
     async def bypasses(self) -> Collection[Bypass]:
-        assert self._finder is not None
-        return await self._finder.find()
-
-    def local_programs(self) -> Sequence[LocalProgram]:
-        return [
-            LocalProgram(node.host.pids(), _ports_of(node), node.data_dir)
-            for node in map(self._bed.node, self.programs)
-        ]
+        return ()
 
     def remarks(self) -> Sequence[Remark]:
-        remarks = self._finder.remarks() if self._finder is not None else []
-        if problem := self._server_problem:
-            text = f"the servers ran without the tracer (ptrace), under which {problem}"
-            remarks += [
-                Remark(Label.WARNING, text),
-                Remark("", "they may have written outside the stack, on short connections"),
-            ]
-        return remarks
+        return [unrecorded_files_remark(*gap) for gap in self._gaps.items()]
 
     def value(self, placeholder: str) -> str:
         if placeholder == DATA and self._action_data is not None:

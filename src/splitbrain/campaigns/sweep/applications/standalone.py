@@ -8,7 +8,6 @@ from pathlib import Path
 from splitbrain.campaigns.sweep.applications.action_data import DATA, ActionData
 from splitbrain.campaigns.sweep.applications.application import (
     Bypass,
-    LocalProgram,
     ProgramFiles,
     StopPolicy,
     SweptProcess,
@@ -37,8 +36,6 @@ class StandaloneApplication:
     ports: Collection[int] = ()
     protected = passive = given_data = setups = volatile = frozenset[str]()
     has_snapshot = False
-    limit_without_ptrace = ""
-    untraced_limit = "neither the command's changes to files nor its connections were observed"
     _files: RunFiles
     _data: ActionData
 
@@ -91,9 +88,7 @@ class StandaloneApplication:
             )
         return self._data.directory
 
-    def trace(
-        self, *, is_enabled: bool, includes_servers: bool = False, uses_ptrace: bool = True
-    ) -> None:
+    def trace(self, *, is_enabled: bool) -> None:
         pass
 
     async def save_snapshot(self) -> None:
@@ -118,9 +113,6 @@ class StandaloneApplication:
         return False
 
     async def bypasses(self) -> Collection[Bypass]:
-        return ()
-
-    def local_programs(self) -> Sequence[LocalProgram]:
         return ()
 
     def remarks(self) -> Sequence[Remark]:

@@ -9,12 +9,13 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, Literal, NamedTuple
 
-from splitbrain.campaigns.sweep.applications.actions import ActionTraffic
+from splitbrain.campaigns.sweep.applications.actions import ActionCommands
 from splitbrain.campaigns.sweep.applications.application import (
     Bypass,
     SweptApplication,
     starting_text,
 )
+from splitbrain.campaigns.sweep.applications.bypasses import SandboxEvents
 from splitbrain.campaigns.sweep.applications.disks import ProgramDisks
 from splitbrain.campaigns.sweep.attempts.disk_faults import DiskFaults
 from splitbrain.campaigns.sweep.attempts.faults import AttemptFaults
@@ -31,7 +32,6 @@ from splitbrain.campaigns.sweep.calls import (
     CLIENT,
     FAULT_SIDES,
     FILES,
-    NO_FAULTS,
     SERVER_FAULTS,
     WEBHOOK_REDELIVERY,
     AttemptSchedule,
@@ -89,7 +89,6 @@ class NextAttempt(NamedTuple):
             its start is costly, it saves the snapshot at once, and runs the test from that.
         extended: the services whose startup continues for some seconds after they are ready.
         is_traced: if false, the tracers are used only until the last fault at a file has struck.
-        uses_ptrace: if false, they use only seccomp, and observe connections but no files.
         commands: examine the final state, for a starter check.
         choose_fault: gets each request of an action while it is held, until it returns the name of
             a fault for that call. It takes the place of the schedule's steps.
@@ -102,7 +101,6 @@ class NextAttempt(NamedTuple):
     origin: Literal["usual", "first-start", "cheapest"] = "usual"
     extended: frozenset[str] = frozenset()
     is_traced: bool = True
-    uses_ptrace: bool = True
     commands: Sequence[Command] = ()
     choose_fault: Callable[[Observed], str] | None = None
     compares: bool = True
@@ -160,7 +158,7 @@ class SweepAttempt:
         trailing_calls: in a study, the calls that the application made after the test had ended.
         paused_calls: the calls during the pauses of a study.
         gaps_s: the time from the end of each action to the next one, or to the end of the test.
-        bypasses: what has bypassed the proxy in the phases ``startup``, ``idle`` and ``test``.
+        bypasses: what has bypassed the proxy, or has been refused.
         plumbing: how many exchanges were not calls.
         own_start: what the programs have done until ``ready_ns``.
         is_from_snapshot: whether the programs have started from the snapshot.
@@ -179,10 +177,12 @@ class SweepAttempt:
         *,
         recorded: Mapping[CallPoint, Observed],
         disks: ProgramDisks | None,
-        action_traffic: ActionTraffic,
+        commands: ActionCommands,
+        events: SandboxEvents,
     ) -> None:
         self._request = request
-        self.action_traffic = action_traffic
+        self.commands = commands
+        self._events = events
         self._disks = disks
         self._recorded = recorded
         self.application = application
@@ -190,7 +190,7 @@ class SweepAttempt:
         self.schedule = request.schedule
         self._habits = habits
         self._study = request.study
-        self.bypasses = {phase: set[Bypass]() for phase in ("startup", "idle", "test")}
+        self.bypasses = set[Bypass]()
         self.is_from_snapshot = False
         self._may_preload = False
         self.saved_start: Start | None = None
@@ -289,7 +289,7 @@ class SweepAttempt:
     @property
     def has_tracer(self) -> bool:
         """Whether a tracer may have affected the attempt."""
-        has_tracer = self.application.has_tracer() or self.action_traffic.has_tracer
+        has_tracer = self.application.has_tracer() or self.commands.has_tracer
         return self._request.is_traced and has_tracer
 
     @property
@@ -311,18 +311,12 @@ class SweepAttempt:
         return ""
 
     def _choose_tracing(self) -> None:
-        """Restarting the servers is worthwhile only for a test that fails without any fault."""
         needs_files = any(step.point.name.callee == FILES for step in self.faults.waiting)
-        self.application.trace(
-            is_enabled=self._request.is_traced or needs_files,
-            includes_servers=self.schedule == NO_FAULTS,
-            uses_ptrace=self._request.uses_ptrace or needs_files,
-        )
+        self.application.trace(is_enabled=self._request.is_traced or needs_files)
         needs_action_files = any(
             step.point.name[:2] == (CLIENT, FILES) for step in self.faults.waiting
         )
-        self.action_traffic.is_tracing = self._request.is_traced or needs_action_files
-        self.action_traffic.uses_ptrace = self._request.uses_ptrace or needs_action_files
+        self.commands.is_tracing = self._request.is_traced or needs_action_files
 
     def time_ns(self) -> int:
         return self.traffic.time_ns()
@@ -435,7 +429,7 @@ class SweepAttempt:
             )
         await self._startup.await_end_of_writes(max(2 * GAP_S, self.settings.quiet_s))
         self.saved_start = self._startup.summary()
-        await self._collect_bypasses("startup")
+        await self._collect_bypasses()
         self._is_over = True
         await self.application.save_snapshot()
         await self.stop()
@@ -479,7 +473,6 @@ class SweepAttempt:
         self.launched_ns = self._startup.launched_ns or self.ready_ns
 
     async def _watch_idle_calls(self, duration_s: float) -> None:
-        await self._collect_bypasses("startup")
         await self.observer.begin()
         self._habits.idle.begin_attempt()
         since_ns = self.time_ns()
@@ -488,15 +481,10 @@ class SweepAttempt:
         self.traffic.is_watching = False
         self.traffic.learn_blocking_calls((since_ns + self.time_ns()) // 2)
         await self.observer.end_idle_period()
-        await self._collect_bypasses("idle")
 
-    async def _collect_bypasses(self, phase: str) -> None:
-        """Checks and fixtures may connect wherever they like, because their calls get no faults."""
-        for bypass in await self.application.bypasses():
-            if bypass.caller in ("", CLIENT) and bypass.callee == self.faults.servers.restarted:
-                continue  # splitbrain has checked whether it is ready
-            if bypass.caller != CLIENT or self.traffic.actions:
-                self.bypasses[phase].add(bypass)
+    async def _collect_bypasses(self) -> None:
+        self.bypasses |= self._events.take(is_acting=bool(self.traffic.actions))
+        self.bypasses.update(await self.application.bypasses())
 
     def _on_call(self, held: HeldCall) -> None:
         proxies = self.application.proxies
@@ -584,8 +572,7 @@ class SweepAttempt:
             await self._disks.sync_all()  # the test's preparations are never lost
         if not traffic.is_armed:
             await self.observer.begin()
-        await self._collect_bypasses("test" if traffic.is_armed else "startup")
-        self.action_traffic.begin_action()
+        await self._collect_bypasses()
         self._update_triggers(may_act=bool(traffic.actions))
         await proxies.catch_up()
         if not traffic.is_armed:
@@ -636,10 +623,7 @@ class SweepAttempt:
         """Wait until no fault is active, so that the test's next statement can reach the services."""
         traffic = self.traffic
         await self._repeat_webhook()
-        await self._collect_bypasses("test")
-        if traffic.actions == 1:
-            has_faults = bool(self.schedule.steps)
-            self.bypasses["test"] |= self.action_traffic.end_action(has_faults=has_faults)
+        await self._collect_bypasses()
         self._update_triggers(may_act=traffic.actions > 1)
         await self.application.proxies.catch_up()
         traffic.end_action()
@@ -723,7 +707,7 @@ class SweepAttempt:
                 self.record(0, kind, CHECK, {"name": ""}, text)
             elif self._study and self.traffic.is_armed and not self.quiet.is_checked:
                 await self._look_for_trailing_calls()
-            await self._collect_bypasses("test" if self.traffic.is_armed else "startup")
+            await self._collect_bypasses()
             for text in self._misses():  # a fault that strikes from now on is too late
                 self.record(NEMESIS, "info", MISSED, {"text": text})
             await self._examine_programs()
@@ -796,22 +780,10 @@ class SweepAttempt:
             await end_tasks(self._supervisor)
             await self.faults.close()
 
-    async def _collect_last_writes(self) -> None:
-        """The programs can still send data outside after the test has ended."""
-        if self._study and self.action_traffic.has_run_function:
-            await asyncio.sleep(self.settings.quiet_s)
-        self.bypasses["test"] |= self.action_traffic.end_attempt()
-        if self.traffic.is_armed:
-            self.bypasses["test"].update(
-                bypass
-                for bypass in await self.application.bypasses()
-                if bypass.callee not in self.application.services
-            )
-
     async def stop(self) -> None:
         """Heal all faults, and kill the programs."""
         try:
             await self._disarm()
-            await self._collect_last_writes()
+            await self._collect_bypasses()
         finally:
             await self.programs.stop()

@@ -27,6 +27,7 @@ from splitbrain.campaigns.sweep.calls import Control
 from splitbrain.checkers.runs.attempts import ACT, CHECK
 from splitbrain.errors import CannotError, RequestError
 from splitbrain.history.op import OpType
+from splitbrain.substrates.sandbox.inside import mark_thread
 
 T = TypeVar("T")
 
@@ -165,6 +166,7 @@ class Sweep:
         outcomes = dict[str, Outcome]()
 
         def perform(letter: str, action: Callable[[], Any]) -> None:
+            mark_thread(is_own=False)  # the sweep's loop has started this thread
             try:
                 outcomes[letter] = self._perform(action, letter)
             except BaseException as error:  # noqa: BLE001 - such as SystemExit, in this thread
@@ -195,8 +197,7 @@ class Sweep:
         name = _name_of(check, "the check")
         self._record(0, "invoke", CHECK, {"name": name})
         while True:
-            with attempt.action_traffic.waiting():
-                self._loop.run(attempt.quiet.await_quiet(wait))
+            self._loop.run(attempt.quiet.await_quiet(wait))
             outcome = _call(partial(self._try, check))
             wait.has_raised = outcome.error is not None and not is_assertion(outcome.error)
             if self._loop.run(attempt.quiet.is_decided(wait, has_passed=outcome.ok)):
@@ -227,8 +228,7 @@ class Sweep:
             value["actor"] = actor
         self._record(process, "invoke", ACT, value)
         key = len(self._attempt.actions), actor
-        with self._attempt.action_traffic.acting():
-            outcome = self._outcomes[key] = self._call_action(action, self._usual.get(key))
+        outcome = self._outcomes[key] = self._call_action(action, self._usual.get(key))
         error = "" if outcome.error is None else _describe(outcome.error)
         self._record(process, "ok" if outcome.ok else "info", ACT, value, error)
         return outcome

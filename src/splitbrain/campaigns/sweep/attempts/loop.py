@@ -9,6 +9,7 @@ from concurrent.futures import Future
 from typing import Any, TypeVar
 
 from splitbrain.env.tasks import end_tasks, run_loop
+from splitbrain.substrates.sandbox.inside import mark_thread
 
 T = TypeVar("T")
 
@@ -20,6 +21,7 @@ class BackgroundLoop:
         started: Future[tuple[asyncio.AbstractEventLoop, asyncio.Event]] = Future()
 
         async def main() -> None:
+            mark_thread(is_own=True)
             stop = asyncio.Event()
             started.set_result((asyncio.get_running_loop(), stop))
             await stop.wait()

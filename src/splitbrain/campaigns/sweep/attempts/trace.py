@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
@@ -41,7 +41,7 @@ class AttemptTrace:
     swept_calls: Sequence[Observed]
     prelude: Sequence[Observed]
     choices: Sequence[RaceChoice]
-    bypasses: Mapping[str, set[Bypass]]
+    bypasses: Collection[Bypass]
     plumbing: int
     passive_calls: Collection[Name]
     killed: Collection[str]

@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
+import functools
+import glob
+import os
+import re
+import socket
 from collections.abc import Sequence
 from fnmatch import fnmatchcase
+from typing import TYPE_CHECKING
 
-from splitbrain.campaigns.sweep.applications.application import Bypass
 from splitbrain.nemesis.triggers.call_patterns import CallPattern, split_call
 from splitbrain.nemesis.triggers.call_points import Name
+from splitbrain.substrates.sandbox.network import address_text
+
+if TYPE_CHECKING:  # the process that only launches a sweep also imports this module
+    from splitbrain.campaigns.sweep.applications.application import Bypass
 
 
 class Exclusions:
@@ -36,21 +45,48 @@ class Exclusions:
             ]
         )
 
+    def links(self) -> dict[str, str]:
+        """Return the pattern behind each glob for a whole link. A host's name also gives its addresses.
+
+        >>> "web->127.0.0.1:25" in Exclusions(["web->localhost:25", "web->db GET *a"]).links()
+        True
+        """
+        links = {}
+        for text, pattern in self._patterns.items():
+            caller, callee, signature, _ = split_call(pattern.glob)
+            if callee and signature == "*":
+                for address in (callee, *_resolved(callee)):
+                    links[f"{caller}->{address}"] = text
+        return links
+
     def includes_bypass(self, bypass: Bypass) -> bool:
         """Such calls have no known signature, so only a pattern for their whole link matches."""
-        link = f"{bypass.caller}->{bypass.callee}"
+        names = [
+            f"{bypass.caller}->{callee}" for callee in (bypass.callee, bypass.address) if callee
+        ]
+        links = self.links().items()
         return self._use(
-            [
-                text
-                for text, pattern in self._patterns.items()
-                if pattern.glob.endswith(" *")
-                and fnmatchcase(link, pattern.glob.removesuffix(" *"))
-            ]
+            [text for link, text in links if any(fnmatchcase(name, link) for name in names)]
         )
 
     def _use(self, matching: Sequence[str]) -> bool:
         self.unused = [text for text in self.unused if text not in matching]
         return bool(matching)
+
+
+@functools.cache
+def _resolved(callee: str) -> list[str]:
+    """Return the globs for the addresses of a host and a port, or for the real path of a socket."""
+    if callee.startswith("/"):
+        return [os.path.realpath(callee)]
+    host, _, port = callee.rpartition(":")
+    if not re.fullmatch(r"[\w.-]*[a-zA-Z][\w.-]*", host):
+        return []
+    try:
+        addresses = socket.getaddrinfo(host, None)
+    except (OSError, UnicodeError):
+        return []
+    return [glob.escape(address_text(str(each[0]), "")) + port for *_, each in addresses]
 
 
 def _with_wildcard(text: str) -> str:

@@ -1,8 +1,8 @@
 """A parallel copy: another process that runs the same test on another instance of the application.
 
-The sweep starts the process with one end of a socket pair, and sends it a ``CopySetup`` and then one
-``Assignment`` at a time. The copy answers each with a ``CopyReply``, or with a text if it cannot
-continue. It cleans up and exits when the socket is closed, which also happens if the sweep is killed.
+The sweep starts the process in a sandbox of its own, with one end of a socket pair. It sends a
+``CopySetup``, and then one ``Assignment`` at a time. The copy answers each with a ``CopyReply``, or
+with a text if it cannot continue. It cleans up and exits when the socket is closed.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ import pickle
 import queue
 import signal
 import socket
-import subprocess
 import threading
 from collections.abc import Mapping, Sequence
 from multiprocessing.connection import Connection
@@ -23,12 +22,14 @@ from typing import Final, NamedTuple, Self
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
 from splitbrain.campaigns.sweep.attempts.handle import Sweep
 from splitbrain.campaigns.sweep.attempts.trace import AttemptTrace
-from splitbrain.campaigns.sweep.parallel.sharing import Footprint, Surroundings, footprint_of
 from splitbrain.campaigns.sweep.remarks import Remark
 from splitbrain.campaigns.sweep.searching.executor import Assignment, Executor
 from splitbrain.campaigns.sweep.searching.time_limit import kill_all
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.env.signals import Signals
+from splitbrain.errors import CannotError
+from splitbrain.substrates.sandbox import inside
+from splitbrain.substrates.sandbox.launch import CONNECTION, SandboxedProcess
 
 _SOCKET: Final = "SPLITBRAIN_COPY_SOCKET"
 NUMBER: Final = "SPLITBRAIN_COPY"
@@ -45,15 +46,10 @@ class CopyCommand(NamedTuple):
 
 
 class CopySetup(NamedTuple):
-    """The first message to a copy.
-
-    Attributes:
-        surroundings: where to look for the footprint of its first attempt, if that is needed.
-    """
+    """The first message to a copy."""
 
     directory: Path
     settings: SweepSettings
-    surroundings: Surroundings | None
 
 
 class CopyReply(NamedTuple):
@@ -67,7 +63,6 @@ class CopyReply(NamedTuple):
     trace: AttemptTrace
     stored: Path
     remarks: Sequence[Remark]
-    footprint: Footprint
 
 
 class CopyBroke(Exception):
@@ -86,17 +81,17 @@ class CopyProcess:
         self._setup: CopySetup | None = setup
         self._log = setup.directory / "output.log"
         self._socket, other_end = socket.socketpair()
-        variables = {_SOCKET: str(other_end.fileno()), NUMBER: str(number)}
-        with other_end, self._log.open("wb") as log:
-            self._process = subprocess.Popen(
+        variables = {_SOCKET: str(CONNECTION), NUMBER: str(number)}
+        permissions = inside.current().permissions
+        writable = [*permissions.writable, str(setup.directory)]
+        with other_end, self._log.open("wb") as log, open(os.devnull, "rb") as nothing:
+            descriptors = (nothing.fileno(), log.fileno(), log.fileno(), other_end.fileno())
+            self._process = SandboxedProcess(
                 command.argv,
-                cwd=command.directory,
-                env={**command.environment, **variables},
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                pass_fds=[other_end.fileno()],
-                start_new_session=True,  # Ctrl-C must reach only the sweep
+                permissions._replace(writable=writable),
+                directory=command.directory,
+                environment={**command.environment, **variables},
+                descriptors=dict(enumerate(descriptors)),
             )
         self._connection = Connection(os.dup(self._socket.fileno()))
 
@@ -121,16 +116,15 @@ class CopyProcess:
         with contextlib.suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
 
-    def close(self) -> bool:
-        """Dismiss the copy, and return whether it has exited without being killed."""
+    def close(self) -> None:
+        """Dismiss the copy, and wait until it has exited or has been killed."""
         self.dismiss()
-        try:
-            self._process.wait(_EXIT_S)
-        except subprocess.TimeoutExpired:
-            os.killpg(self._process.pid, signal.SIGKILL)
+        if not self._process.has_ended(_EXIT_S):
+            self._process.send_signal(signal.SIGKILL)
         self._connection.close()
         self._socket.close()
-        return self._process.wait() >= 0
+        with contextlib.suppress(CannotError):  # ``make`` has reported that its process exited
+            self._process.wait()
 
 
 def take_connection() -> Connection | None:
@@ -147,14 +141,12 @@ class CopySweeper:
 
     def __init__(self, connection: Connection, application: SweptApplication) -> None:
         self._connection = connection
-        self._application = application
         self._setup: CopySetup = connection.recv()
         self._executor = Executor(application, self._setup.settings)
         self._assignments = queue.SimpleQueue[Assignment]()
         self._assignment: Assignment | None = None
         self._signals = Signals()
         self._is_closing = False
-        self._footprint: Footprint = {}
         self._count = 0
 
     @property
@@ -166,6 +158,7 @@ class CopySweeper:
         return False
 
     def __enter__(self) -> Self:
+        inside.current().layers.keep()
         self._signals.__enter__()
         threading.Thread(target=self._receive, daemon=True).start()
         return self
@@ -195,8 +188,9 @@ class CopySweeper:
             stored = self._setup.directory / "runs" / str(self._count)
             trace = self._executor.store(stored).trace
             self._executor.stop()
+            inside.current().layers.reset()
             remarks = self._executor.remarks()
-            self._connection.send(CopyReply(trace, stored, remarks, self._footprint))
+            self._connection.send(CopyReply(trace, stored, remarks))
         self._assignment = self._assignments.get()
         self._count += 1
         return True
@@ -209,8 +203,6 @@ class CopySweeper:
 
     def end(self, error: BaseException | None) -> None:
         self._executor.end(error)
-        if self._count == 1 and self._setup.surroundings is not None:
-            self._footprint = footprint_of(self._application, self._setup.surroundings)
 
     def amend(self, error: BaseException) -> None:
         self._executor.amend(error)

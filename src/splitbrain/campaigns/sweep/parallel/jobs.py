@@ -12,7 +12,7 @@ from __future__ import annotations
 import copy
 import threading
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -30,7 +30,6 @@ from splitbrain.campaigns.sweep.parallel.copies import (
 )
 from splitbrain.campaigns.sweep.parallel.cost import Meter
 from splitbrain.campaigns.sweep.parallel.machine import FreeCores, Neighbors, automatic_jobs
-from splitbrain.campaigns.sweep.parallel.sharing import Surroundings
 from splitbrain.campaigns.sweep.remarks import Remark
 from splitbrain.campaigns.sweep.searching.batch import AttemptBatch
 from splitbrain.campaigns.sweep.searching.executor import Assignment
@@ -38,9 +37,9 @@ from splitbrain.campaigns.sweep.searching.records import SweepRecords
 from splitbrain.campaigns.sweep.searching.trials import SweepTrials
 from splitbrain.campaigns.sweep.settings import AUTO, PATIENCE
 from splitbrain.env.removal import remove_directory
-from splitbrain.results.text import and_list, plural
+from splitbrain.results.text import plural
 from splitbrain.results.verdict_layout import Label
-from splitbrain.substrates.heal import heal
+from splitbrain.substrates.sandbox import inside
 
 _TICK_S: Final = 0.05
 _BROKEN_MAX: Final = 2
@@ -49,7 +48,6 @@ _DISTURBED_SHARE: Final = 0.1
 """The copies are given up once this share of their attempts, and that many, have passed only alone."""
 _HUNG_S: Final = 600.0
 """An attempt of a copy may take this long, plus a multiple of the time that is expected."""
-_NAMED_MAX: Final = 3
 
 
 @dataclass(eq=False)
@@ -102,8 +100,8 @@ class Jobs:
         self.most = 1
         self.remarks: list[Remark] = []
 
-    def open(self, suspected: frozenset[str], surroundings: Surroundings) -> None:
-        """Prepare for the first batch. If the recordings suggest sharing, try one copy alone."""
+    def open(self, fixed_ports: Collection[int]) -> None:
+        """Prepare for the first batch, given the ports at which every recording has listened."""
         jobs = self._trials.settings.jobs
         if isinstance(jobs, int):
             self._limit = jobs
@@ -113,12 +111,11 @@ class Jobs:
         if self._limit == 1:
             return
         self._start_thread(self._manage)
-        if suspected and self._wants_copy(len(self._trials.plan)):
-            with self.lock:
-                self._start_copy(suspected, surroundings)
-            self.await_calm()
-        elif suspected:
-            self._limit = 1
+        with self.lock:
+            if fixed_ports:
+                self._give_up(f"the copies would share the port {min(fixed_ports)}")
+            elif not inside.current().is_confined:
+                self._give_up("the copies would share their files without the sandbox")
 
     @property
     def is_parallel(self) -> bool:
@@ -156,10 +153,10 @@ class Jobs:
             self._records.add(trace.finished, stored, is_parallel=job.is_parallel)
             self._finish(job, trace)
 
-    def add_escapes(self, bypasses: Mapping[str, Collection[Bypass]]) -> None:
-        """Interrupt the copies if an attempt has sent data outside the stack."""
+    def add_escapes(self, bypasses: Collection[Bypass]) -> None:
+        """Interrupt the copies if an attempt has had an escape."""
         with self.lock:
-            self._trials.bypasses.add_escapes(bypasses)
+            self._trials.bypasses.add_outside(bypasses)
             if self._trials.has_escape:
                 self.dismiss()
 
@@ -262,7 +259,7 @@ class Jobs:
                     and self._has_spare_core()
                     and self._wants_copy(self._batch.waiting)
                 ):
-                    self._start_copy(frozenset(), None)
+                    self._start_copy()
 
     def _has_spare_core(self) -> bool:
         """The existing copies come first."""
@@ -278,12 +275,12 @@ class Jobs:
         work_s = self._meter.serial_s(self._trials.plan.remaining[:waiting])
         return has_memory and work_s / (jobs + 1) > self._meter.copy_start_s
 
-    def _start_copy(self, suspected: frozenset[str], surroundings: Surroundings | None) -> None:
+    def _start_copy(self) -> None:
         assert self._records.directory is not None
         self._started += 1
         number = self._started
         directory = self._records.directory.absolute() / "copies" / str(number)
-        setup = CopySetup(directory, self._trials.settings, surroundings)
+        setup = CopySetup(directory, self._trials.settings)
         try:
             process = CopyProcess(self._command, number, setup)
         except OSError as error:
@@ -291,9 +288,9 @@ class Jobs:
             return
         self._copies.append(process)
         job = self._admit(None)
-        self._start_thread(lambda: self._serve(process, job, suspected))
+        self._start_thread(lambda: self._serve(process, job))
 
-    def _serve(self, process: CopyProcess, start: Job, suspected: frozenset[str]) -> None:
+    def _serve(self, process: CopyProcess, start: Job) -> None:
         job: Job | None = start
         try:
             while job is not None:
@@ -301,15 +298,14 @@ class Jobs:
                 with self.lock:
                     if self._is_closed:
                         return
-                    self._accept(job, reply, suspected)
+                    self._accept(job, reply)
                     job = self._await_job()
         except CopyBroke as error:
             with self.lock:
                 if not self._is_closed and job is not None:
-                    self._retire(job, str(error), is_probe=bool(suspected))
+                    self._retire(job, str(error))
         finally:
-            if not process.close():
-                heal()
+            process.close()
             with self.lock:
                 self._copies.remove(process)
                 self.lock.notify_all()
@@ -326,15 +322,16 @@ class Jobs:
         with self._neighbors.running(is_alone=False):
             return process.make(assignment, limit_s)
 
-    def _accept(self, job: Job, reply: CopyReply, suspected: frozenset[str]) -> None:
+    def _accept(self, job: Job, reply: CopyReply) -> None:
         self.remarks += [remark for remark in reply.remarks if remark not in self.remarks]
-        self.add_escapes(reply.trace.bypasses)
         if job.request is not None:
+            self.add_escapes(reply.trace.bypasses)
             self.give(job, reply.trace, reply.stored)
             return
-        if shared := sorted(suspected.intersection(reply.footprint)):
-            self._give_up(f"the copies would share {and_list(shared[:_NAMED_MAX])}")
-        elif reply.trace.result != "passed":
+        for bypass in reply.trace.bypasses:
+            if bypass.kind == "refused":  # it may expect its own server at a port that is taken
+                raise CopyBroke(f"without any fault, it tried to reach {bypass.callee}")
+        if reply.trace.result != "passed":
             raise CopyBroke(f"without any fault, {reply.trace.finished.record.text}")
         remove_directory(reply.stored)
         self._finish(job, None)
@@ -346,11 +343,9 @@ class Jobs:
             self._wait(is_idle=True)
         return None
 
-    def _retire(self, job: Job, problem: str, *, is_probe: bool) -> None:
+    def _retire(self, job: Job, problem: str) -> None:
         self._broken += 1
-        if is_probe and job.request is None:
-            self._give_up(f"a copy did not work, perhaps because of shared state: {problem}")
-        elif self._broken == 1:
+        if self._broken == 1:
             self.remarks.append(Remark(Label.WARNING, f"a copy was stopped: {problem}"))
         self._finish(job, None)
 
@@ -372,7 +367,5 @@ def assign(trials: SweepTrials, request: NextAttempt) -> Assignment:
     known = trials.plan.ledger.recorded
     points = (step.point for step in request.schedule.steps)
     recorded = {point: known[point] for point in points if point in known}
-    request = request._replace(
-        is_traced=request.is_traced and trials.is_traced, uses_ptrace=trials.uses_ptrace
-    )
+    request = request._replace(is_traced=request.is_traced and trials.is_traced)
     return Assignment(request, trials.habits, recorded, trials.may_preload)

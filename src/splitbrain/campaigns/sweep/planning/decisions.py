@@ -433,20 +433,3 @@ def _gap_at_stake(entry: CallEntry) -> Treatment | None:
 
 
 # --- traffic outside the proxy ------------------------------------------------------------------
-
-
-def bypassing(
-    *,
-    is_excluded: bool,
-    is_protected: bool,
-    is_to_service: bool,
-    is_idle: bool,
-    is_in_test: bool,
-) -> Treatment:
-    if is_excluded:
-        return Treatment.EXCLUDED
-    if is_to_service:
-        return Treatment.PROTECTED if is_protected else Treatment.BYPASS
-    if is_in_test:  # a heartbeat is indistinguishable from a write
-        return Treatment.ESCAPE
-    return Treatment.IDLE_BYPASS if is_idle else Treatment.EARLY_BYPASS

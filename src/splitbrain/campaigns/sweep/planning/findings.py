@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from splitbrain.campaigns.sweep.calls import AttemptSchedule
@@ -43,7 +42,6 @@ class SweepFindings:
         complete_depth: for an unfinished sweep, the greatest depth at which it would be valid.
         passed_alone: the parallel attempts that have not passed until they were repeated alone.
         parallel: how many attempts ran beside others, at most ``jobs`` at once.
-        shared_logs: describes the logs to which all copies append.
         missing: describes the usual writes that the attempt ``shown`` has not made.
         remarks: further lines of the verdict.
         killable: the programs that are not protected. Faults have killed those in ``killed``.
@@ -80,7 +78,6 @@ class SweepFindings:
     complete_depth: int | None = None
     passed_alone: list[AttemptRecord] = field(default_factory=list)
     parallel: int = 0
-    shared_logs: Sequence[str] = ()
     jobs: int = 1
     missing: str = ""
     has_race: bool = False

@@ -5,15 +5,16 @@ that bypassed the proxy, a write that every fault missed or that only the first 
 by the test's process after its action. What the user has excluded, and what appears to be
 independent of the test, is only listed as skipped.
 
-An *escape* is traffic that leaves the stack during the test. It may change data that is not the
-test's own, so it also ends the sweep.
+An *escape* is a call to the outside or a change to a file that was refused. The application has then
+not behaved as it would without the sandbox, so an escape also ends the sweep.
 """
 
 from __future__ import annotations
 
 import re
+import shlex
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final
 
 from splitbrain.campaigns.sweep.applications.application import Bypass
@@ -33,94 +34,81 @@ from splitbrain.results.verdict_layout import Label
 
 BYPASSED, LEAKED_STATE, UNSWEPT = "bypassed", "leaked-state", "unswept"
 _NAMES_MAX: Final = 3
+_ADVISED_MAX: Final = 10
 
 
 class BypassTally:
     """The traffic of all attempts that has not gone through the proxy."""
 
-    def __init__(
-        self, services: Collection[str], protected: Collection[str], exclusions: Exclusions
-    ) -> None:
-        self._services = services
+    def __init__(self, protected: Collection[str], exclusions: Exclusions) -> None:
         self._protected = protected
         self._exclusions = exclusions
-        self._by_phase: dict[str, set[Bypass]] = {}
+        self._bypasses: set[Bypass] = set()
 
-    def add(self, by_phase: Mapping[str, Collection[Bypass]]) -> None:
-        for phase, bypasses in by_phase.items():
-            self._by_phase.setdefault(phase, set()).update(bypasses)
+    def add(self, bypasses: Iterable[Bypass]) -> None:
+        self._bypasses.update(bypasses)
 
-    def includes(self, bypass: Bypass) -> bool:
-        return any(bypass in bypasses for bypasses in self._by_phase.values())
+    def add_outside(self, bypasses: Iterable[Bypass]) -> None:
+        """Add an attempt's traffic to the outside, which counts even if its result does not."""
+        self.add(bypass for bypass in bypasses if bypass.kind != "direct")
 
     def unexplained(self) -> list[Bypass]:
-        return [bypass for bypass in self._all() if self._treatment(bypass).is_gap]
-
-    def add_escapes(self, by_phase: Mapping[str, Collection[Bypass]]) -> None:
-        """Add an attempt's traffic to the outside, which counts even if its result does not."""
-        self.add(
-            {
-                phase: [bypass for bypass in bypasses if bypass.callee not in self._services]
-                for phase, bypasses in by_phase.items()
-            }
-        )
+        return [bypass for bypass in sorted(self._bypasses) if self._excuse(bypass) is None]
 
     @property
     def escapes(self) -> list[Bypass]:
-        return [bypass for bypass in self._all() if self._treatment(bypass) is Treatment.ESCAPE]
+        return [bypass for bypass in self.unexplained() if bypass.kind != "direct"]
 
     def gaps(self) -> list[Reason]:
         """Those of the escapes come first."""
-        escapes = self.escapes
-        others = [bypass for bypass in self.unexplained() if bypass not in escapes]
-        return [*map(_escape_gap, escapes), *map(_bypass_gap, others)]
+        others = [bypass for bypass in self.unexplained() if bypass.kind == "direct"]
+        return [*map(_escape_gap, self.escapes), *dict.fromkeys(map(_bypass_gap, others))]
 
-    def advice(self) -> Iterator[Remark]:
-        """Yield the lines that explain how to continue after an escape."""
-        escapes = self.escapes
-        text = "the sweep stopped, because each further attempt could write there again"
-        yield Remark(Label.DETAIL, text)
-        if any(map(self._is_idle, escapes)):
-            text = "the link also has traffic without the test, but that can hide a write"
-            yield Remark(Label.DETAIL, text)
-        links = list(dict.fromkeys(map(_pattern, escapes)))
-        flags = " ".join(f"--exclude '{link}'" for link in links)
-        text = f"or, if every attempt may send there, add {flags} (in pytest, exclude={links})"
-        yield Remark(Label.NEXT, text)
+    def advice(self, exclude_flag: str, writable_flag: str) -> Iterator[Remark]:
+        """Yield the lines that explain how to allow the escapes."""
+        paths = [bypass.callee for bypass in self.escapes if bypass.kind == "unwritable"]
+        links = [_pattern(bypass) for bypass in self.escapes if bypass.kind != "unwritable"]
+        for flag, values, verb in (
+            (exclude_flag, links, "send"),
+            (writable_flag, paths, "write"),
+        ):
+            chosen = list(dict.fromkeys(values))[:_ADVISED_MAX]
+            if flags := " ".join(f"{flag} {shlex.quote(value)}" for value in chosen):
+                yield Remark(
+                    Label.NEXT, f"or, if every attempt may really {verb} there, add {flags}"
+                )
 
     def omissions(self) -> Iterator[Remark]:
         """Describe those that do not prevent a valid verdict."""
         by_reason: dict[Treatment, list[str]] = {}
-        for bypass in self._all():
-            reason = self._treatment(bypass)
-            if not reason.is_gap:
+        for bypass in sorted(self._bypasses):
+            if reason := self._excuse(bypass):
                 by_reason.setdefault(reason, []).append(f"{_caller(bypass)} -> {bypass.callee}")
         for reason, links in by_reason.items():
             summary = f"traffic outside the proxy ({_some(links)})"
             yield Remark(Label.UNTESTED, f"{summary} {reason.text}", summary)
 
-    def _all(self) -> list[Bypass]:
-        return sorted(set[Bypass]().union(*self._by_phase.values()))
-
-    def _is_idle(self, bypass: Bypass) -> bool:
-        idle_links = {(other.caller, other.callee) for other in self._by_phase.get("idle", ())}
-        return (bypass.caller, bypass.callee) in idle_links
-
-    def _treatment(self, bypass: Bypass) -> Treatment:
-        return decisions.bypassing(
-            is_excluded=self._exclusions.includes_bypass(bypass),
-            is_protected=bypass.caller in self._protected,
-            is_to_service=bypass.callee in self._services,
-            is_idle=self._is_idle(bypass),
-            is_in_test=bypass in self._by_phase.get("test", ()),
-        )
+    def _excuse(self, bypass: Bypass) -> Treatment | None:
+        if bypass.kind in ("refused", "unwritable"):
+            return None
+        if self._exclusions.includes_bypass(bypass) or bypass.kind == "allowed":
+            return Treatment.EXCLUDED
+        if bypass.kind == "direct" and bypass.caller in self._protected:
+            return Treatment.PROTECTED
+        return None
 
 
 def _escape_gap(bypass: Bypass) -> Reason:
-    sender = "the test's action" if bypass.caller == CLIENT else bypass.caller
+    sender = bypass.sender or bypass.caller
+    if bypass.kind == "unwritable":
+        return Reason(
+            BYPASSED,
+            f"{sender} tried to change {bypass.callee} outside the test, which was refused",
+            "keep that file in {data}, or in the directory that HOME or TMPDIR names",
+        )
     return Reason(
         BYPASSED,
-        f"during the test, {sender} reached {bypass.callee} outside the stack, {bypass.route}",
+        f"{sender} tried to reach {bypass.callee} outside the test, {bypass.route}, which was refused",
         "make that server or a mock of it a service, and use the address that the sweep provides",
     )
 

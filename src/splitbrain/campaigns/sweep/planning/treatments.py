@@ -81,19 +81,13 @@ class Treatment(Enum):
     OUTSIDE_DATA = (
         Extent.NONE,
         "outside {data}",
-        "keep state in {data}, where it is reset and its changes get kills",
+        "keep state in {data}, where it is compared and its changes get kills",
     )
     MAPPED = (
         Extent.NONE,
         "through mapped memory, which cannot be observed",
         "to kill the program between them, configure it to use ordinary writes",
     )
-
-    # Outside the proxy
-    IDLE_BYPASS = Extent.NONE, "that the application sent while idle, but not during the test"
-    EARLY_BYPASS = Extent.NONE, "that precedes the test"
-    BYPASS = Extent.GAP, "that bypassed the proxy"
-    ESCAPE = Extent.GAP, "that left the stack during the test"
 
     def __init__(self, extent: Extent, text: str, advice: str = "") -> None:
         self.extent = extent

@@ -119,9 +119,7 @@ class AttemptBatch:
 
     def _has_new_gap(self, trace: AttemptTrace) -> bool:
         """Whether the attempt would make the verdict unknown, for a reason that load can cause."""
-        if trace.passive_calls and not self._trials.is_passivity_refuted:
-            return True
-        return self._trials.has_new_test_bypass(trace)
+        return bool(trace.passive_calls) and not self._trials.is_passivity_refuted
 
     def _suspect(self, schedule: AttemptSchedule, trace: AttemptTrace | None) -> None:
         suspect = SuspectSchedule(schedule, trace, self._tries[schedule])

@@ -10,8 +10,9 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from splitbrain.campaigns.sweep.applications.actions import ActionTraffic
+from splitbrain.campaigns.sweep.applications.actions import ActionCommands
 from splitbrain.campaigns.sweep.applications.application import Bypass, SweptApplication
+from splitbrain.campaigns.sweep.applications.bypasses import SandboxEvents
 from splitbrain.campaigns.sweep.applications.disks import ProgramDisks
 from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt, SweepAttempt
 from splitbrain.campaigns.sweep.attempts.deadline import ControlDeadline, ControlOverdue
@@ -34,6 +35,7 @@ from splitbrain.nemesis.triggers.call_points import CallPoint
 from splitbrain.results.sweeps import AttemptRecord, AttemptResult
 from splitbrain.results.text import without_verdict
 from splitbrain.runner.run import open_journal
+from splitbrain.substrates.sandbox import inside
 from splitbrain.substrates.tools.procfs import Process
 
 _SLOWDOWN: Final = 3
@@ -64,15 +66,11 @@ class _Current(NamedTuple):
 class Executor:
     """Its methods are called from the test's thread.
 
-    Args:
-        has_confined_actions: whether another process performs them, and can reach only the proxy.
-
     Attributes:
         label: identifies the application's processes to ``splitbrain heal``, after ``open``.
         can_preload: false once a program with preloaded libraries has failed to start.
         tracer_problem: describes a start that has failed only under the tracers.
         work: what the test has started in the current attempt, if there is one.
-        can_use_seccomp: false if that start has also failed with tracers that use only seccomp.
     """
 
     def __init__(
@@ -80,8 +78,6 @@ class Executor:
         application: SweptApplication,
         settings: SweepSettings,
         only: AttemptSchedule = NO_FAULTS,
-        *,
-        has_confined_actions: bool = False,
     ) -> None:
         faults = [*settings.faults, *(step.fault for step in only.steps)]
         self._disks = ProgramDisks.for_faults(application, faults)
@@ -97,17 +93,17 @@ class Executor:
         self.work: AttemptWork | None = None
         self.can_preload = True
         self.tracer_problem = ""
-        self.can_use_seccomp = True
         self.label = ""
-        self._action_traffic = ActionTraffic(application, is_command=has_confined_actions)
+        self._commands = ActionCommands(application)
+        self.events = SandboxEvents(application)
 
     def remarks(self) -> list[Remark]:
-        return [*self._application.remarks(), *self._action_traffic.remarks()]
+        return [*self._application.remarks(), *self.events.remarks(), *self._commands.remarks()]
 
     @property
-    def bypasses(self) -> Mapping[str, Collection[Bypass]]:
-        """Those of the current attempt. ``stop`` adds the last ones to the same mapping."""
-        return self._current.attempt.bypasses if self._current else {}
+    def bypasses(self) -> Collection[Bypass]:
+        """Those of the current attempt. ``stop`` adds the last ones to the same collection."""
+        return self._current.attempt.bypasses if self._current else ()
 
     @property
     def struck(self) -> list[FaultStep]:
@@ -134,7 +130,8 @@ class Executor:
         resources.callback(self._loop.close)
         resources.callback(lambda: self._loop.run(self._close()))
         resources.callback(self._loop.cancel)
-        self._loop.run(self._application.open(directory.absolute(), self.label, journal))
+        with inside.current().layers.keeping():  # the servers' setups run only once
+            self._loop.run(self._application.open(directory.absolute(), self.label, journal))
         if self._disks is not None:
             self._loop.run(self._disks.mount())
 
@@ -166,7 +163,8 @@ class Executor:
             request,
             recorded=assignment.recorded,
             disks=self._disks,
-            action_traffic=self._action_traffic,
+            commands=self._commands,
+            events=self.events,
         )
         sweep = Sweep(attempt, self._loop, self._usual_outcomes)
         self._current = _Current(attempt, request, sweep, log_sizes(self._directory))
@@ -176,9 +174,7 @@ class Executor:
         except NodeFailed as error:
             if request.study and not self._has_started and attempt.has_tracer:
                 self.stop()
-                is_traced = request.uses_ptrace and bool(self._application.limit_without_ptrace)
-                self.can_use_seccomp = is_traced
-                reduced = request._replace(is_traced=is_traced, uses_ptrace=False)
+                reduced = request._replace(is_traced=False)
                 sweep = self.begin(assignment._replace(request=reduced))
                 self.tracer_problem = str(error).partition("\n")[0]
                 return sweep

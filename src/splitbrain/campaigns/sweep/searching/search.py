@@ -172,8 +172,7 @@ class SweepSearch:
         trials.finish(suspect.schedule, tried.trace if tried else None)
         if tried is None or trace is None or suspect.result == "missed":
             return
-        is_real_gap = bool(tried.trace.passive_calls or trials.bypasses.unexplained())
-        if trace.result != "passed" or not is_real_gap:
+        if trace.result != "passed" or not tried.trace.passive_calls:
             self._findings.passed_alone.append(trace.finished.record)
 
     def _leaked_writes(self) -> list[Observed]:

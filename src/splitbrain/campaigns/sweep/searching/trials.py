@@ -43,6 +43,7 @@ from splitbrain.checkers.runs.attempts import TEST_ERROR
 from splitbrain.results.sweeps import AttemptResult
 from splitbrain.results.verdict_layout import Label
 
+UNTRACED_LIMIT: Final = "changes to files were not observed, and got no faults"
 _TRIES: Final = 3
 _TRIES_AMONG_IDLE_CALLS: Final = 10
 """Such a fault strikes the same call again only by chance."""
@@ -76,7 +77,6 @@ class SweepTrials:
         unkillable: the callers that cannot be killed or paused.
         may_preload: whether programs may still start from a process with preloaded libraries.
         is_traced: false once the sweep has given the tracers up.
-        uses_ptrace: false once it has given up at least ptrace.
         disowns_attempts: whether the attempts so far have had a tracer that was just given up.
         tracer_failures: the attempts that a tracer has caused to fail.
         first_calls: compares the first attempt with later ones, once it has passed.
@@ -110,11 +110,8 @@ class SweepTrials:
         self.habits = Habits(Exclusions(settings.exclude), unparsed)
         self.findings = SweepFindings(is_single=only is not None, has_check=has_check)
         self.may_preload = settings.preload and only is None
-        self.bypasses = gaps.BypassTally(
-            application.services, application.protected, self.habits.exclusions
-        )
+        self.bypasses = gaps.BypassTally(application.protected, self.habits.exclusions)
         self.is_traced = True
-        self.uses_ptrace = True
         self.disowns_attempts = False
         self.tracer_failures: list[Finished] = []
         self.first_calls: FirstCalls | None = None
@@ -138,21 +135,17 @@ class SweepTrials:
 
     @property
     def has_escape(self) -> bool:
-        """Whether data has left the stack. No further attempt may begin then."""
+        """Whether the sandbox or a firewall has refused something. No attempt may begin then."""
         return bool(self.bypasses.escapes)
 
-    def give_up_tracers(self, problem: str, *, may_keep_seccomp: bool = True) -> None:
-        """Give up ptrace. If that has happened before, also stop observing connections."""
-        reduced_limit = self.application.limit_without_ptrace
-        self.is_traced = self.uses_ptrace and may_keep_seccomp and bool(reduced_limit)
-        self.uses_ptrace = False
-        limit = reduced_limit if self.is_traced else self.application.untraced_limit
+    def give_up_tracers(self, problem: str) -> None:
+        self.is_traced = False
         self.findings.tracer_remarks = [
             Remark(
                 Label.WARNING,
                 f"the sweep ran without its tracer (ptrace), under which {problem}",
             ),
-            Remark("", limit),
+            Remark("", UNTRACED_LIMIT),
         ]
 
     @property
@@ -195,9 +188,6 @@ class SweepTrials:
         if self.first_calls is not None and not self.has_time:
             raise SweepOutOfTime
         tried = yield request
-        is_first_try = bool(request.schedule.steps) and not request.is_repetition
-        if is_first_try and tried.result == "passed" and self.has_new_test_bypass(tried.trace):
-            tried = yield request._replace(purpose="retry")
         names = self.habits.random_names
         self.collect(tried.trace)
         if self.habits.random_names != names and tried.result in ("passed", "missed"):
@@ -206,18 +196,6 @@ class SweepTrials:
         if request.study is None or self.first_calls is None:
             self.longest_s = max(self.longest_s, tried.trace.test_s)
         return tried
-
-    def has_new_test_bypass(self, trace: AttemptTrace) -> bool:
-        """Whether the test seems to have bypassed the proxy, as it has in no earlier attempt.
-
-        That is inferred from counts of connections. Under load, the kernel can announce one that a
-        fault has reset too late, so that it is counted twice.
-        """
-        return any(
-            bypass.caller in ("", CLIENT) and not self.bypasses.includes(bypass)
-            for bypasses in trace.bypasses.values()
-            for bypass in bypasses
-        )
 
     def learn_random_names(self) -> bool:
         """Compare the names of the calls so far, and return whether the proxy must mask more."""

@@ -11,11 +11,13 @@ from pathlib import Path
 from typing import Final
 
 from splitbrain.campaigns.sweep.execution import Display
+from splitbrain.campaigns.sweep.observing.exclusions import Exclusions
 from splitbrain.campaigns.sweep.parallel.copies import CopyCommand
+from splitbrain.campaigns.sweep.permissions import create_sweep_directory
+from splitbrain.campaigns.sweep.planning.gaps import BypassTally
 from splitbrain.campaigns.sweep.states.variation import Dismissals
 from splitbrain.campaigns.sweep.suite.messages import Collection
 from splitbrain.campaigns.sweep.suite.plan import Job
-from splitbrain.campaigns.sweep.suite.process import REFUSALS
 from splitbrain.campaigns.sweep.suite.runner import OutOfTime, SuiteRunner
 from splitbrain.campaigns.sweep.suite.search import Failure, SuiteSearch
 from splitbrain.campaigns.sweep.suite.servers import SuiteServers
@@ -26,10 +28,11 @@ from splitbrain.env.signals import Signals
 from splitbrain.errors import CannotError
 from splitbrain.masking import mask
 from splitbrain.results.findings.known import KnownFinding
-from splitbrain.results.runs import fresh_directory, write_bytes
+from splitbrain.results.runs import write_bytes
 from splitbrain.results.suite_sweeps import SUITES, SuiteRecord, write_suite, write_suite_junit
 from splitbrain.results.text import plural, visible, with_verdict
 from splitbrain.results.verdict_layout import Entry, Form, Label, lay_out
+from splitbrain.substrates.sandbox import inside
 
 _PROGRESS_S: Final = 1.0
 _REPORT: Final = "report.txt"
@@ -78,8 +81,8 @@ def sweep_suite(request: SuiteRequest, display: Display) -> tuple[Verdict, str]:
 
     search = SuiteSearch(runner, request.includes, Dismissals(()), announce)
     suites = request.store / SUITES
-    with fresh_directory(suites, suites, "a sweep directory") as directory:
-        (directory / "logs").mkdir()
+    directory = create_sweep_directory(suites, suites, "logs")
+    outside = BypassTally((), Exclusions(()))
     collection, obstacle = Collection({}, {}), ""
     with Signals() as signals, _showing_progress(search, display), ExitStack() as resources:
         resources.callback(mask_files, directory)
@@ -93,7 +96,8 @@ def sweep_suite(request: SuiteRequest, display: Display) -> tuple[Verdict, str]:
         except KeyboardInterrupt:
             obstacle = "the sweep was interrupted"
         except CannotError as error:
-            if not search.results.tests:
+            outside.add(runner.outside())
+            if not (search.results.tests or outside.escapes):
                 raise
             obstacle = f"the sweep could not continue: {error}"
     findings = findings_of(
@@ -101,14 +105,13 @@ def sweep_suite(request: SuiteRequest, display: Display) -> tuple[Verdict, str]:
         request.known,
         lambda test, job: request.repeat(collection.tests[test], job),
     )
-    refusals = directory / REFUSALS
-    refused = refusals.read_text(errors="replace").split("\n") if refusals.exists() else []
+    outside.add(runner.outside())
     verdict = SuiteVerdict(
         search,
         findings,
         obstacle,
         collection.errors,
-        sorted(set(filter(None, refused))),
+        outside,
         request.only,
         time.monotonic() - began_s,
     )
@@ -154,6 +157,7 @@ def _store(
     )
     write_suite(directory, record)
     if request.junit:
+        inside.current().make_writable(request.junit)
         write_suite_junit(request.junit, record, verdict.seconds)
     failures = [
         f"{failure.test}, after {failure.fault} at {failure.place}\n\n{failure.details}\n"

@@ -1,4 +1,4 @@
-"""The process in which the tests run. It can connect only to the sweep's servers."""
+"""The process in which the tests run."""
 
 from __future__ import annotations
 
@@ -25,12 +25,8 @@ from splitbrain.campaigns.sweep.suite.messages import (
     Reaction,
 )
 from splitbrain.env.removal import temporary_directory
-from splitbrain.errors import Unsupported
-from splitbrain.substrates.docker.compose.client_access import confined_to
 
 LOG: Final = "logs/pytest.log"
-REFUSALS: Final = "logs/refused.txt"
-"""Lists the addresses outside the sweep that the tests have tried."""
 _POLL_S: Final = 0.2
 _QUERY_S: Final = 1.0
 TEARDOWN_S: Final = 30.0
@@ -45,7 +41,6 @@ class TestProcess:
 
     Args:
         variables: those in addition to the command's.
-        redirections: the address to which each port of this machine leads.
         directory: that of the sweep.
     """
 
@@ -55,7 +50,6 @@ class TestProcess:
         self,
         command: CopyCommand,
         variables: Mapping[str, str],
-        redirections: Mapping[int, str],
         directory: Path,
     ) -> None:
         with contextlib.ExitStack() as resources:
@@ -64,20 +58,12 @@ class TestProcess:
             self._listener.bind(address)
             self._listener.listen(socket.SOMAXCONN)
             self._listener.setblocking(False)
-            argv = confined_to(
-                command.argv, [], [address], str(directory / REFUSALS), redirections
-            )
-            if argv is None:
-                raise Unsupported(
-                    "this machine cannot keep the tests away from your own servers. That requires "
-                    "Linux 5.6 and ptrace; in a container, add the capability SYS_PTRACE"
-                )
             self._connection, other_end = Pipe()
             resources.enter_context(self._connection)
             own_variable = {CONNECTION: f"{other_end.fileno()} {address}"}
             with other_end, (directory / LOG).open("ab") as log:
                 self._process = subprocess.Popen(
-                    argv,
+                    command.argv,
                     cwd=command.directory,
                     env={**command.environment, **variables, **own_variable},
                     stdin=subprocess.DEVNULL,

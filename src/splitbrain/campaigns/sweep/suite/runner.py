@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from splitbrain.campaigns.sweep.applications.application import Bypass
 from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt
 from splitbrain.campaigns.sweep.calls import NO_FAULTS, Observed
 from splitbrain.campaigns.sweep.observing.exclusions import Exclusions
@@ -28,6 +29,8 @@ from splitbrain.campaigns.sweep.suite.plan import Job, Place, command_of
 from splitbrain.campaigns.sweep.suite.process import LOG, TEARDOWN_S, ProcessEnded, TestProcess
 from splitbrain.campaigns.sweep.suite.servers import SuiteServers
 from splitbrain.errors import CannotError
+from splitbrain.substrates.addresses import split_address
+from splitbrain.substrates.sandbox import inside
 from splitbrain.substrates.tools.procfs import LABEL
 
 _FIXTURES_S: Final = 300.0
@@ -94,15 +97,17 @@ class SuiteRunner:
         self._servers = servers
         self._command = command
         self._deadline_s = deadline_s
-        self._executor = Executor(servers, SweepSettings(), has_confined_actions=True)
+        self._executor = Executor(servers, SweepSettings())
         self._process: TestProcess | None = None
         self._collection = Collection({}, {})
+        self._sandbox = inside.current()
         self._is_idle = True
         self.has_faults = False
 
     def open(self, directory: Path) -> Collection:
         """Start the servers and the first session. ``close`` must follow, even after an error."""
         self._directory = directory
+        self._sandbox.layers.keep()
         self._executor.open(directory)
         self._start()
         return self._collection
@@ -113,19 +118,26 @@ class SuiteRunner:
         finally:
             self._executor.close()
 
+    def outside(self) -> set[Bypass]:
+        """Return all that the tests have sent to the outside, or that the sandbox has refused."""
+        return self._executor.events.outside()
+
     def end_session(self) -> None:
         process, self._process = self._process, None
         if process is not None:
             process.close(is_idle=self._is_idle)
+            self._sandbox.layers.reset()
         self._servers.needs_reset = True
         self.has_faults = False
 
     def _start(self) -> TestProcess:
         servers = self._servers
         variables = {**servers.environment(), LABEL: self._executor.label}
-        self._process = TestProcess(
-            self._command, variables, servers.redirections, self._directory
-        )
+        redirections = {
+            port: split_address(each) for port, each in servers.redirections.items()
+        }
+        self._sandbox.redirect(redirections)
+        self._process = TestProcess(self._command, variables, self._directory)
         self._is_idle = False
         try:
             self._collection = self._receive(_FIXTURES_S)
@@ -198,6 +210,9 @@ class SuiteRunner:
         request = NextAttempt(NO_FAULTS, "sweep", choose_fault=choose, compares=compares)
         sweep = self._executor.begin(Assignment(request, Habits(Exclusions(())), {}, False))
         process = self._process or self._start()
+        events = self._executor.events
+        events.outside()
+        earlier_refusals = events.refusals
         trial = Trial()
         self._is_idle = False
         process.send(order)
@@ -219,6 +234,9 @@ class SuiteRunner:
             trial.ending = message
         elif trial.ending.outcome == "unprepared":
             trial.ending = self._await_teardown(process)
+        events.outside()
+        if events.refusals > earlier_refusals:  # that may be the cause of any result
+            trial.ending = Ending("unprepared", "the sandbox refused one of its calls")
         if not self._is_idle:
             self.end_session()
         self._executor.stop()

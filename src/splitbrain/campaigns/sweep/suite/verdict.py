@@ -12,9 +12,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from splitbrain.campaigns.sweep.planning.gaps import BypassTally
 from splitbrain.campaigns.sweep.suite.messages import Site
 from splitbrain.campaigns.sweep.suite.plan import Job
 from splitbrain.campaigns.sweep.suite.search import Failure, SuiteSearch
+from splitbrain.campaigns.sweep.verdicts.flags import PYTEST_FLAGS
 from splitbrain.checkers.statement import Verdict
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID
 from splitbrain.results.findings.known import KnownFinding
@@ -121,7 +123,7 @@ class SuiteVerdict:
     Attributes:
         obstacle: why the sweep has ended early, if it has.
         load_errors: the files that pytest could not collect, with their errors.
-        refused: the addresses outside the sweep that the tests have tried.
+        outside: what the tests have sent to the outside, or the sandbox has refused.
         only: the attempts that a repeat command has asked for.
     """
 
@@ -129,7 +131,7 @@ class SuiteVerdict:
     findings: Sequence[SiteFinding]
     obstacle: str
     load_errors: dict[str, str]
-    refused: Sequence[str]
+    outside: BypassTally
     only: Sequence[str]
     seconds: float
 
@@ -163,8 +165,9 @@ class SuiteVerdict:
         if new := self._new:
             places = plural(len({place for each in new for place in each.places}), "call site")
             return INVALID, f"{plural(len(new), 'finding')} at {places}"
-        if self.obstacle:
-            return UNKNOWN, self.obstacle
+        escapes = self.outside.gaps()
+        if obstacle := escapes[0].text if escapes else self.obstacle:
+            return UNKNOWN, obstacle
         if not (results.tests["swept"] or results.tests["callless"]):
             return UNKNOWN, "no test passed without faults"
         if not self.search.plan.reaches:
@@ -188,6 +191,7 @@ class SuiteVerdict:
 
     def entries(self) -> Iterator[Entry]:
         yield from self._finding_entries()
+        yield from self._escape_entries()
         counts = Counter(self.counts)
         yield Entry(
             Label.TESTED,
@@ -293,13 +297,19 @@ class SuiteVerdict:
         )
         if results.unread:
             yield Entry(Label.UNCHECKED, and_list(sorted(results.unread)))
-        if self.refused:
-            others = plural(len(self.refused), "address", "addresses")
-            yield Entry(
-                Label.WARNING,
-                f"the tests were not allowed to connect to {others} outside the sweep, such as "
-                f"{self.refused[0]}",
-            )
+        yield from (Entry(remark.label, remark.text) for remark in self.outside.omissions())
+
+    def _escape_entries(self) -> Iterator[Entry]:
+        """The headline has the first of them, unless there are findings."""
+        escapes = self.outside.gaps()
+        further = escapes if self._new else escapes[1:]
+        for position, escape in enumerate(further):
+            form = Form.BOTH if position < _EXPLAINED_MAX else Form.FULL
+            yield Entry(Label.WARNING, escape.text, form)
+        if escapes:
+            yield Entry(Label.NEXT, "deselect those tests, or give them a mock")
+        for remark in self.outside.advice(PYTEST_FLAGS.exclude, PYTEST_FLAGS.writable):
+            yield Entry(remark.label, remark.text)
 
 
 def _title(finding: SiteFinding) -> str:

@@ -11,13 +11,19 @@ class Flags(NamedTuple):
     dry_run: str
     minutes: str
     nemesis: str
+    exclude: str
+    writable: str
 
 
-COMMAND_FLAGS: Final = Flags("--verbose", "--depth", "--dry-run", "--minutes", "--nemesis")
+COMMAND_FLAGS: Final = Flags(
+    "--verbose", "--depth", "--dry-run", "--minutes", "--nemesis", "--exclude", "--writable"
+)
 PYTEST_FLAGS: Final = Flags(
     "-v",
     "--splitbrain-depth",
     "--splitbrain-dry-run",
     "minutes in the marker",
     "nemesis in the marker",
+    "--splitbrain-exclude",
+    "--splitbrain-writable",
 )

@@ -10,7 +10,7 @@ from splitbrain.campaigns.sweep.calls import FAULT_SIDES, AttemptSchedule, Obser
 from splitbrain.campaigns.sweep.planning.findings import SweepFindings
 from splitbrain.campaigns.sweep.planning.ledger import CallEntry
 from splitbrain.campaigns.sweep.planning.plan import SweepPlan
-from splitbrain.campaigns.sweep.remarks import COUNTED, OMITTED, Remark
+from splitbrain.campaigns.sweep.remarks import OMITTED, Remark
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.checkers.runs.attempts import DURING_STARTUP
 from splitbrain.results.attempts import FAULT_NOUNS
@@ -118,16 +118,11 @@ def _parallelism(findings: SweepFindings, settings: SweepSettings) -> Iterator[R
         attempts = plural(findings.parallel, "attempt")
         text = f"{attempts} ran beside others, up to {findings.jobs} at once"
         yield Remark(Label.TESTED, text, OMITTED)
-        text = "the parallel copies share no state"
-        if findings.shared_logs:
-            logs = and_list(findings.shared_logs[:_EXAMPLES_MAX])
-            text += f", and nothing reads {logs}, to which they all append"
-        yield Remark(Label.ASSUMED, text, COUNTED)
     elif settings.jobs != 1 and findings.passed and not findings.is_single:
         text = "no attempt ran in parallel, because no copy was worthwhile, usable or ready in time"
         yield Remark(Label.TESTED, text, OMITTED)
     for record in findings.passed_alone[:_EXAMPLES_MAX]:
-        problem = record.text or "it had a call outside the proxy, or one by a passive service"
+        problem = record.text or "it had a call by a passive service"
         text = f"attempt {record.number} passed only when repeated alone: {problem}"
         yield Remark(Label.WARNING, text)
     if len(findings.passed_alone) > _EXAMPLES_MAX:

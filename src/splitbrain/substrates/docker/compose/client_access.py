@@ -1,16 +1,16 @@
 """Keeps the clients of a copied project away from the original.
 
 A node may advertise any address, at any time, and a client then follows it. A program is therefore
-run by ``confinement``. Where that is impossible, a test does not start while the original is running.
+run by ``sandbox.clients``. Where that is impossible, a test does not start beside the original.
 """
 
 from __future__ import annotations
 
 import contextlib
 import functools
+import glob
 import json
 import os
-import re
 import socket
 import subprocess
 import sys
@@ -26,9 +26,10 @@ from splitbrain.substrates.docker.compose.cluster_file import ClusterFile
 from splitbrain.substrates.docker.compose.config import Project, note_once
 from splitbrain.substrates.docker.compose.original import Original
 from splitbrain.substrates.docker.image import connect
+from splitbrain.substrates.sandbox import clients
+from splitbrain.substrates.sandbox.messages import python_command
+from splitbrain.substrates.sandbox.network import address_text
 
-_PYTHON: Final = (sys.executable, "-IS")
-_CONFINEMENT: Final = str(Path(__file__).with_name("confinement.py"))
 _PROBE: Final = "import socket; socket.socket().connect(('127.0.0.1', 0))"
 _PROBE_S: Final = 60.0
 _LISTED_MAX: Final = 3
@@ -62,13 +63,12 @@ class ClientAccess:
         return _confined(
             argv,
             hosts=list(self._ips.values()),
-            proxies=list(proxies.values()),
+            addresses=list(proxies.values()),
             published=[
                 (host, number, *split_address(proxies.get(address, address)))
                 for host, number, address in self._published
             ],
             log=str(self._log.absolute()),
-            resolvers=_resolvers(),
         )
 
     def reject_original(self, *, has_clients_in_process: bool) -> bool:
@@ -98,38 +98,19 @@ def before_copy(
         yield argv
         return
     ports = {port.number for service in project.services.values() for port in service.published}
-    resolvers = [] if _DNS_PORT in ports else _resolvers()
     with tempfile.NamedTemporaryFile() as log:
-        yield _confined(
-            argv, hosts=[], proxies=[], published=[], log=log.name, resolvers=resolvers
-        )
+        yield _confined(argv, log=log.name, resolves=_DNS_PORT not in ports)
         published = tuple(f":{port}" for port in ports)  # these will lead to the copy
         refused = _refusals(Path(log.name))
         _report(project, [address for address in refused if not address.endswith(published)])
 
 
 def confined_to(
-    argv: Sequence[str],
-    hosts: Sequence[str],
-    addresses: Sequence[str],
-    log: str,
-    redirections: Mapping[int, str] = {},
+    argv: Sequence[str], hosts: Sequence[str], addresses: Sequence[str], log: str
 ) -> Sequence[str] | None:
-    """Return a command whose only destinations are these, or None if it cannot be confined.
-
-    Args:
-        redirections: the address to which each of these ports of this machine leads instead.
-    """
-    if not _can_confine():
-        return None
-    return _confined(
-        argv,
-        hosts=hosts,
-        proxies=addresses,
-        published=[("", port, *split_address(each)) for port, each in redirections.items()],
-        log=log,
-        resolvers=_resolvers(),
-        sockets=list(filter(is_socket, addresses)),
+    """Return a command whose only destinations are these, or None if it cannot be confined."""
+    return (
+        _confined(argv, hosts=hosts, addresses=addresses, log=log) if _can_confine() else None
     )
 
 
@@ -138,7 +119,7 @@ def _why_unconfined(*, is_enabled: bool) -> str:
     if not is_enabled:
         return "the option confine-clients is false"
     if not _can_confine():
-        return "this machine cannot confine programs, which requires Linux 5.6 and ptrace"
+        return "this machine cannot confine programs, which requires Linux 5.9 with seccomp"
     return ""
 
 
@@ -148,14 +129,6 @@ def _original(project: Project) -> Original:
         from splitbrain.substrates.docker.engine import Engine
 
         return Original(project, Engine(client).call_now("containers"))
-
-
-def _resolvers() -> list[str]:
-    with contextlib.suppress(OSError):
-        settings = Path("/etc/resolv.conf").read_text("utf-8", "replace")
-        if servers := re.findall(r"^nameserver\s+([^\s%]+)", settings, re.MULTILINE):
-            return servers
-    return ["127.0.0.1"]
 
 
 def _refusals(log: Path) -> list[str]:
@@ -188,9 +161,26 @@ def _report(project: Project, addresses: Collection[str]) -> None:
         )
 
 
-def _confined(argv: Sequence[str], **policy: object) -> Sequence[str]:
-    policy["system_sockets"] = SYSTEM_SOCKETS
-    return (*_PYTHON, _CONFINEMENT, json.dumps(policy), *argv)
+def _confined(
+    argv: Sequence[str],
+    *,
+    log: str,
+    hosts: Sequence[str] = (),
+    addresses: Sequence[str] = (),
+    published: Sequence[tuple[str, int, str, int]] = (),
+    resolves: bool = True,
+) -> Sequence[str]:
+    patterns = [glob.escape(address_text(host, "")) + "*" for host in hosts]
+    for address in addresses:
+        if address.startswith("/"):
+            patterns.append(glob.escape(os.path.realpath(address)))
+        elif is_socket(address):
+            patterns.append(glob.escape(address))
+        else:
+            host, _, port = address.rpartition(":")
+            patterns.append(glob.escape(address_text(host, port)))
+    policy = clients.Policy(patterns, published, log, SYSTEM_SOCKETS, resolves)
+    return (*python_command(clients.__name__), json.dumps(policy), *argv)
 
 
 @functools.cache
@@ -198,9 +188,7 @@ def _can_confine() -> bool:
     """Try to lead a connection from port 0, at which nothing can listen, to a socket of our own."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         published = [("", 0, *server.getsockname())]
-        argv = _confined(
-            (*_PYTHON, "-c", _PROBE), hosts=[], proxies=[], published=published, log=os.devnull
-        )
+        argv = _confined((sys.executable, "-ISc", _PROBE), published=published, log=os.devnull)
         try:
             subprocess.run(
                 argv,

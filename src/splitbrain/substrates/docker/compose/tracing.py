@@ -1,6 +1,6 @@
 """A container whose changes to files are reported to the proxy.
 
-At each start, a ``launcher`` holds the program until a second container (``sockets.sidecar``) has
+At each start, a ``launcher`` holds the program until a second container (``sandbox.sidecar``) has
 joined its PID namespace and attached to it. Only that sidecar has ``SYS_PTRACE``, which also keeps
 the program from accessing it. If it fails, the program starts without being traced.
 """
@@ -24,14 +24,15 @@ from splitbrain.substrates.docker.compose import launcher
 from splitbrain.substrates.docker.compose.container import Container
 from splitbrain.substrates.docker.engine import Engine
 from splitbrain.substrates.real.testbed import gather_all
-from splitbrain.substrates.sockets import (
+from splitbrain.substrates.sandbox import (
+    attach,
     busy_lock,
     file_changes,
-    interception,
-    recorder,
     resumption,
+    seccomp,
     sidecar,
 )
+from splitbrain.substrates.sandbox import tracer as tracing
 
 _DEFAULT_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _ATTACH_S: Final = 30.0
@@ -96,11 +97,11 @@ class TracedContainer(Container):
     def _write_files(self, program: str, search_path: str) -> None:
         self._shared.mkdir(parents=True)
         executable = self._shared / launcher.EXECUTABLE
-        seccomp_filter = interception.filter_for(sidecar.CALLS)
+        seccomp_filter = seccomp.tracing_filter(file_changes.FileChanges.calls)
         executable.write_bytes(launcher.generate(program, search_path, seccomp_filter))
         for path in (self._shared, executable):
             path.chmod(0o755)
-        for module in (busy_lock, file_changes, interception, resumption, sidecar):
+        for module in (busy_lock, file_changes, resumption, seccomp, sidecar, tracing):
             shutil.copy(str(module.__file__), self._directory)
         (self._directory / sidecar.RECORDS).touch()
 
@@ -211,14 +212,14 @@ class TracedContainer(Container):
 def _reason_to_abstain(
     program: str, variables: Mapping[str, str], host: Mapping[str, Any], directory: Path
 ) -> str:
-    if "0" in (os.environ.get(recorder.SWITCH), variables.get(recorder.SWITCH)):
-        return f"{recorder.SWITCH} is 0"
+    if "0" in (os.environ.get(attach.SWITCH), variables.get(attach.SWITCH)):
+        return f"{attach.SWITCH} is 0"
     if os.uname().machine != "x86_64":
         return "containers can be traced only on x86-64"
-    if posixpath.basename(program) in recorder.TRACERS:
+    if posixpath.basename(program) in attach.TRACERS:
         return f"{program} traces its own processes"
     if any(name.upper().endswith("SYS_PTRACE") for name in host.get("CapAdd") or ()):
         return "it could control its tracer; remove SYS_PTRACE from its cap_add"
     if os.statvfs(directory).f_flag & os.ST_NOEXEC:
-        return f"{directory.parent} is mounted noexec; set XDG_RUNTIME_DIR to another directory"
+        return f"{directory.parent} is mounted noexec; set SPLITBRAIN_PRIVATE_DIRECTORY"
     return ""

@@ -1,21 +1,18 @@
 """Reports a program's changes to files to the proxy, which can hold each one like a request.
 
-``interception`` stops a thread before and after each system call that changes a file. The thread
+``tracer`` stops a thread before and after each system call that changes a file. The thread
 continues when the proxy has echoed the number of the report. ``proxy.files`` defines the reports.
 A call that cannot change anything, such as creating a directory that exists, is not reported.
 
-Keepers import this file as a top-level module, so it uses only the standard library.
+``sidecar`` imports this file as a top-level module, so it uses only the standard library.
 """
 
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import itertools
 import json
 import os
-import select
-import signal
 import socket
 import stat
 import struct
@@ -23,9 +20,10 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 if __package__:
-    from splitbrain.substrates.sockets import busy_lock
+    from splitbrain.substrates.sandbox import busy_lock, seccomp
 else:
     import busy_lock  # type: ignore[import-not-found,no-redef]
+    import seccomp  # type: ignore[import-not-found,no-redef]
 
 _ON_DESCRIPTORS = {
     "write": ("write", 0), "pwrite64": ("write", 0), "writev": ("write", 0),
@@ -63,29 +61,29 @@ _INDEX_READY_BYTE = 12
 _LOCK = struct.Struct("hhq")
 """The type, origin and start in ``struct flock``."""
 _VECTOR = struct.Struct("PN")
-_SYMLINK_NOFOLLOW = 0x100
-_STATX_BTIME = 0x800
-_STATX_BYTES = 256
-_BIRTH = struct.Struct("=I76xqI")
-"""The mask and the birth time in ``struct statx``."""
 
 Report = dict[str, Any]
 
 
 class FileChanges:
-    """Implements ``interception.Holder``.
+    """Implements ``tracer.Holder``.
 
     Args:
         address: the Unix socket of the program's link in the proxy.
         roots: the directories with data, each with the prefix that replaces it in reports.
         ignored: the beginnings of the paths of splitbrain's own files.
         on_gap: called with the reason if a change may have been missed.
-        guarded_before_ns: files outside the roots that were created before this wall-clock time must
-            not be removed. A process that tries is killed instead.
-        on_refusal: called with the path of such a file.
     """
 
-    calls = (*_ON_DESCRIPTORS, *_ON_PATHS, "fcntl", "io_submit", "sync", "syncfs")
+    calls = (
+        *_ON_DESCRIPTORS,
+        *_ON_PATHS,
+        "fcntl",
+        "io_submit",
+        "io_uring_setup",
+        "sync",
+        "syncfs",
+    )
 
     def __init__(
         self,
@@ -93,11 +91,7 @@ class FileChanges:
         roots: Mapping[str, str],
         ignored: Sequence[str],
         on_gap: Callable[[str], None],
-        guarded_before_ns: int = 0,
-        on_refusal: Callable[[str], None] = lambda _: None,
     ) -> None:
-        self._guarded_before_ns = guarded_before_ns
-        self._on_refusal = on_refusal
         self._proxy = socket.socket(socket.AF_UNIX)
         self._proxy.connect(address)
         self._roots = roots
@@ -137,16 +131,21 @@ class FileChanges:
         self._held = {number: held for number, held in self._held.items() if held != thread}
         self._send({"thread": thread})
 
-    def released(self, timeout_s: float) -> list[int]:
-        if not select.select([self._proxy], [], [], timeout_s)[0]:
-            return []
+    def fileno(self) -> int:
+        return self._proxy.fileno()
+
+    def close(self) -> None:
+        for lock in self._busy.values():
+            lock.release()
+        self._proxy.close()
+
+    def released(self) -> list[int]:
         data = b""
         with contextlib.suppress(OSError):
             data = self._proxy.recv(1 << 16)
+        if not data:  # the proxy has exited
+            raise EOFError
         *lines, self._unread = (self._unread + data).split(b"\n")
-        has_proxy_exited = not data
-        if has_proxy_exited:
-            lines = [b"%d" % number for number in self._held]
         threads = []
         for number, *times_s in map(bytes.split, lines):
             if thread := self._held.pop(int(number), 0):
@@ -182,12 +181,12 @@ class FileChanges:
             self._proxy.sendall(json.dumps(report).encode() + b"\n")
 
     def _describe(self, thread: int, name: str, arguments: Sequence[int]) -> Report | None:
-        if name == "io_submit":
+        if name in ("io_submit", "io_uring_setup"):
             self._on_gap("it uses asynchronous I/O")
             return None
         if name in ("sync", "syncfs"):
             for root in self._roots:
-                _sync_lossy_disk(root)
+                _sync_lossy_disk(_seen_by(thread, root))
             return None
         if name == "fcntl":
             return self._describe_lock(thread, arguments)
@@ -197,10 +196,6 @@ class FileChanges:
             return None
         path = change["path"]
         if self._is_ignored(path):
-            return None
-        if removed := self._guarded_removal(thread, change):
-            self._on_refusal(removed)
-            os.kill(thread, signal.SIGKILL)  # the kernel then skips the call
             return None
         database = _sqlite_database(thread, path)
         if database and path.endswith("-shm"):  # SQLite rebuilds it after a crash
@@ -222,7 +217,7 @@ class FileChanges:
 
     def _describe_lock(self, thread: int, arguments: Sequence[int]) -> Report | None:
         """Describe the beginning of SQLite's write transaction, or its end in a write-ahead log."""
-        kind, _, start = _LOCK.unpack(_read(thread, arguments[2], _LOCK.size))
+        kind, _, start = _LOCK.unpack(seccomp.read_memory(thread, arguments[2], _LOCK.size))
         if start not in (_WAL_WRITER_BYTE, _RESERVED_BYTE):
             return None
         path = os.readlink(f"/proc/{thread}/fd/{arguments[0] & 0xFFFFFFFF}")
@@ -250,17 +245,6 @@ class FileChanges:
     def _is_ignored(self, path: str) -> bool:
         return path.startswith(self._ignored) or "/__pycache__" in path
 
-    def _guarded_removal(self, thread: int, change: Report) -> str:
-        """Return the guarded file that a change would delete, move, or replace with data, or ""."""
-        if not self._guarded_before_ns or change["kind"] not in ("delete", "rename"):
-            return ""
-        source = change.get("source", "")
-        path: str = source if source and not self._within_data(source) else change["path"]
-        seen = _seen_by(thread, path)
-        if self._within_data(path) or not os.path.lexists(seen):
-            return ""
-        return path if _created_ns(seen) < self._guarded_before_ns else ""
-
     def _within_data(self, path: str) -> str:
         """Return the name of a path in reports, or "" if it is outside the data."""
         for root, prefix in self._roots.items():
@@ -286,8 +270,10 @@ def _descriptor_change(thread: int, name: str, arguments: Sequence[int]) -> Repo
         if not size:
             return None
         if "writev" in name:
-            pointer, size = _VECTOR.unpack(_read(thread, pointer, _VECTOR.size))
-        change["excerpt"] = _read(thread, pointer, min(size, _EXCERPT_BYTES)).hex()
+            pointer, size = _VECTOR.unpack(seccomp.read_memory(thread, pointer, _VECTOR.size))
+        change["excerpt"] = seccomp.read_memory(
+            thread, pointer, min(size, _EXCERPT_BYTES)
+        ).hex()
     if name == "pwrite64":
         change["offset"] = arguments[3]
     return change
@@ -318,7 +304,7 @@ def _open_flags(thread: int, name: str, argument: int) -> int:
     if name == "creat":
         return os.O_CREAT | os.O_TRUNC
     if name == "openat2":
-        return int.from_bytes(_read(thread, argument, 8), "little")
+        return int.from_bytes(seccomp.read_memory(thread, argument, 8), "little")
     return argument
 
 
@@ -340,7 +326,9 @@ def _opening(thread: int, path: str, flags: int) -> Report | None:
 
 def _resolve(thread: int, directory: int, pointer: int) -> str:
     """Return an absolute path, without symbolic links among its directories."""
-    path = os.fsdecode(_read(thread, pointer, _PATH_BYTES_MAX).partition(b"\0")[0])
+    path = os.fsdecode(
+        seccomp.read_memory(thread, pointer, _PATH_BYTES_MAX).partition(b"\0")[0]
+    )
     if path.startswith("/"):
         base = "root"
     else:
@@ -376,7 +364,7 @@ def _needs_recovery(thread: int, index: str) -> bool:
 
 def _sync_lossy_disk(root: str) -> None:
     """Sync each file, because the kernel does not pass a sync of all files on to FUSE."""
-    if not os.path.ismount(root):
+    if os.stat(root).st_dev == os.stat(f"{root}/..").st_dev:
         return
     for directory, _, names in os.walk(root):
         for name in (*names, "."):
@@ -389,28 +377,6 @@ def _sync_lossy_disk(root: str) -> None:
                     os.close(file)
 
 
-def _created_ns(path: str) -> int:
-    """Return a file's birth time, or the time of its last change if the system does not have that."""
-    statx = getattr(ctypes.CDLL(None), "statx", None)
-    status = ctypes.create_string_buffer(_STATX_BYTES)
-    if statx and not statx(0, os.fsencode(path), _SYMLINK_NOFOLLOW, _STATX_BTIME, status):
-        mask, seconds, nanoseconds = _BIRTH.unpack_from(status)
-        if mask & _STATX_BTIME:
-            return int(seconds * 10**9 + nanoseconds)
-    return os.lstat(path).st_ctime_ns
-
-
 def _seen_by(thread: int, path: str) -> str:
     """The thread may be in a container."""
     return f"/proc/{thread}/root{path}"
-
-
-def _read(thread: int, pointer: int, size: int) -> bytes:
-    memory = os.open(f"/proc/{thread}/mem", os.O_RDONLY)
-    try:
-        data = os.pread(memory, size, pointer)
-    finally:
-        os.close(memory)
-    if size and not data:
-        raise ProcessLookupError
-    return data

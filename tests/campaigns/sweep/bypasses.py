@@ -1,4 +1,7 @@
-"""A stack reports the traffic that bypasses its proxy, and nothing else. The kernel is real."""
+"""A stack reports the traffic that bypasses its proxy, and nothing else. The kernel is real.
+
+``test_harm.py`` runs these tests in a sandbox.
+"""
 
 import ast
 import asyncio
@@ -9,23 +12,16 @@ import subprocess
 import sys
 from pathlib import Path
 
-import msgspec
+import puppet
 import pytest
 
 import splitbrain as sb
-from splitbrain.campaigns.sweep.applications.destinations import SocketRecord
+from splitbrain.campaigns.sweep.applications.bypasses import SandboxEvents
 from splitbrain.campaigns.sweep.applications.stack import StackApplication
 from splitbrain.campaigns.sweep.attempts.loop import BackgroundLoop
 from splitbrain.contracts.testbed import NullJournal
 from splitbrain.runner.catalog import builtin
-from splitbrain.substrates.sockets.recorder import SWITCH
-from splitbrain.substrates.tools.procfs import find_program
-from tests.campaigns.sweep import puppet
 
-pytestmark = [
-    pytest.mark.processes,
-    pytest.mark.skipif(not find_program("redis-server"), reason="requires redis-server"),
-]
 HOST = "127.0.0.1"
 PUPPET = ["{python}", puppet.__file__, "{port}"]
 CALLER = "import sys; sys.path[0] = sys.argv[1]; import puppet; puppet.call({})"
@@ -34,13 +30,14 @@ CALLER = "import sys; sys.path[0] = sys.argv[1]; import puppet; puppet.call({})"
 class Puppets:
     """A running stack of two puppets and a server."""
 
-    def __init__(self, directory, environment, servers):
+    def __init__(self, directory, servers):
         services = {
             "cache": sb.Service("redis", nodes=servers),
             "bank": sb.Service(command=PUPPET),
-            "shop": sb.Service(command=PUPPET, env={"BANK": "{bank.port}", **environment}),
+            "shop": sb.Service(command=PUPPET, env={"BANK": "{bank.port}"}),
         }
         self.application = StackApplication(sb.Stack(services, directory=directory), builtin())
+        self.events = SandboxEvents(self.application)
         self.loop = BackgroundLoop()
 
     def start(self):
@@ -55,8 +52,8 @@ class Puppets:
         self.loop.run(self.application.start(starter, may_preload=True))
         assert not self.found()
 
-    def found(self):
-        return set(self.loop.run(self.application.bypasses()))
+    def found(self, *, is_acting=True):
+        return {bypass[:3] for bypass in self.events.take(is_acting=is_acting)}
 
     def own(self, service):
         return HOST, int(self.application.node(f"{service}-1").address.rpartition(":")[2])
@@ -75,8 +72,8 @@ class Puppets:
 
 
 @contextlib.contextmanager
-def running(directory, servers=1, **environment):
-    puppets = Puppets(directory, environment, servers)
+def running(directory, servers=1):
+    puppets = Puppets(directory, servers)
     label = f"splitbrain-test-{secrets.token_hex(4)}"
     try:
         puppets.loop.run(puppets.application.open(directory, label, NullJournal()))
@@ -98,7 +95,7 @@ def shared(tmp_path_factory):
 def stack(shared):
     yield shared
     assert not shared.found(), "a bypass is reported in one period only"
-    assert not shared.application.remarks()
+    assert not shared.events.remarks()
 
 
 def in_child(address):
@@ -137,10 +134,7 @@ def test_a_port_that_a_service_opens_by_itself(stack, bound, called):
     assert not stack.found()
     assert not stack.found()
     puppet.call(address)
-    assert found_soon(stack) == {("client", "bank", "at another port")}
-    with puppet.connect(address) as connection:
-        puppet.ask(connection)
-        assert stack.found() == {("client", "bank", "at another port")}
+    assert stack.found() == {("client", "bank", "at another port")}
 
 
 @pytest.mark.parametrize(
@@ -161,34 +155,12 @@ def test_a_datagram(stack, send):
     assert stack.found() == {("shop", "bank", "over UDP")}
 
 
-def found_soon(stack):
-    """Return the bypasses once the kernel has had time to announce a closed socket."""
-    stack.loop.run(asyncio.sleep(0.1))
-    return stack.found()
-
-
-@pytest.mark.parametrize("route", ["over TCP", "over a Unix socket", "over UDP"])
-def test_a_connection_to_a_mock_counts_whenever_the_program_sends_on_it(stack, route, tmp_path):
-    if route == "over UDP":
-        mock, send = puppet.datagrams(), "os.write(kept.fileno(), b'x')"
-    else:
-        mock = puppet.serve((HOST, 0) if route == "over TCP" else str(tmp_path / "s"))
-        send = "ask(kept)"
-    with mock:
-        address = mock.getsockname()
-        expected = {
-            ("shop", address if isinstance(address, str) else f"{HOST}:{address[1]}", route)
-        }
-        stack.run("shop", f"kept = connect({address!r}, {mock.type}); {send}")
-        assert found_soon(stack) == expected
-        if route != "over UDP":
-            puppet.call(address)  # the test may use its own mock
-        assert not found_soon(stack)
-        stack.run("shop", send)
-        assert found_soon(stack) == expected
-        if route == "over TCP":  # only these have counters, which survive a close
-            stack.run("shop", f"{send}; kept.close()")
-            assert found_soon(stack) == expected
+def test_a_mock_in_the_tests_process_is_reached_without_the_proxy(stack):
+    with puppet.serve((HOST, 0)) as mock:
+        puppet.call(mock.getsockname())
+        assert not stack.found()
+        stack.run("shop", f"call({mock.getsockname()})")
+        assert stack.found() == {("shop", "client", "over TCP")}
 
 
 @pytest.mark.parametrize("service", ["bank", "cache"])
@@ -197,21 +169,21 @@ def test_the_test_itself_can_bypass_the_proxy(stack, service):
     for end in ("close", "reset"):
         puppet.call(stack.proxied(service))
         puppet.call(address, end=end)
-        assert found_soon(stack) == expected
+        assert stack.found() == expected
     subprocess.run(in_child(address), check=True)
-    assert found_soon(stack) == expected
+    assert stack.found() == expected
 
 
-def test_an_older_connection_of_the_test_counts_when_it_is_used(stack):
-    with puppet.connect(stack.own("cache")) as connection:
-        assert not stack.found()
-        puppet.ask(connection)
-        assert stack.found() == {("client", "cache", "at its own port")}
-        assert not stack.found()
+def test_a_connection_of_the_test_counts_only_if_it_is_open_during_an_action(stack):
+    puppet.call(stack.own("cache"))
+    assert not stack.found(is_acting=False)
+    assert not stack.found()
+    with puppet.connect(stack.own("cache")):
+        assert not stack.found(is_acting=False)
+    assert stack.found() == {("client", "cache", "at its own port")}
 
 
-@pytest.mark.parametrize("attempts", [2, pytest.param(20, marks=pytest.mark.deep)])
-def test_ordinary_traffic_is_never_reported(stack, attempts):
+def test_ordinary_traffic_is_never_reported(stack):
     busy = """
 def poll():
     while True:
@@ -221,7 +193,7 @@ threading.Thread(target=poll, daemon=True).start()
 """
     with socket.socket() as closed, puppet.serve((HOST, 0)) as unrelated:
         closed.bind((HOST, 0))
-        for _ in range(attempts):
+        for _ in range(2):
             stack.run("shop", busy)
             stack.run("shop", f"socket.socket().connect_ex({closed.getsockname()})")
             stack.run("shop", "socket.socket(socket.AF_UNIX).connect_ex('missing.sock')")
@@ -234,44 +206,9 @@ threading.Thread(target=poll, daemon=True).start()
             stack.start()
 
 
-def test_a_call_that_is_executed_long_after_its_record_is_not_the_tests(stack):
-    """The record is moved to an earlier time, as if the thread had been delayed after it."""
-    host, port = address = stack.own("shop")
-    records = Path(f"{stack.application.node('shop-1').host.paths.control_file}.sockets")
-    inode = stack.run("shop", "late = socket.socket(); result = os.fstat(late.fileno()).st_ino")
-    record = SocketRecord("connect", "tcp", host, port, inode)
-    with records.open("ab", buffering=0) as file:
-        file.write(msgspec.json.encode(record) + b"\n")
-        size = file.tell()
-        for _ in range(3):
-            assert not stack.found()
-        stack.run("shop", f"late.connect({address}); ask(late); late.close()")
-        file.truncate(size)
-    assert not found_soon(stack)
-    puppet.call(address)
-    assert found_soon(stack) == {("client", "shop", "at its own port")}
-
-
-def test_without_records_a_bypass_of_a_service_is_still_found_and_the_gap_is_stated(tmp_path):
-    with running(tmp_path, **{SWITCH: "0"}) as stack:
-        stack.run("shop", 'call(("127.0.0.1", int(os.environ["BANK"])))')
-        assert not found_soon(stack)
-        stack.run("shop", f"call({stack.own('bank')}); kept = connect({stack.own('cache')})")
-        stack.run("shop", "ask(kept)")
-        assert found_soon(stack) == {
-            ("", "bank", "at its own port"),
-            ("shop", "cache", "at its own port"),
-        }
-        connections, files = stack.application.remarks()
-        assert connections.label == "assumed"
-        assert "connection of shop" in connections.brief
-        assert "change to its files" in files.brief
-
-
-@pytest.mark.deep
 def test_neither_a_cluster_nor_its_failover_controller_bypasses_the_proxy(tmp_path):
     with running(tmp_path, servers=3) as stack:
-        stack.loop.run(asyncio.sleep(3))
+        stack.loop.run(asyncio.sleep(1))
         assert not stack.found()
         stack.run("shop", f"call({stack.own('cache')})")
         assert stack.found() == {("shop", "cache", "at its own port")}

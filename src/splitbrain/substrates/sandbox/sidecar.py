@@ -2,7 +2,7 @@
 
 It appends JSON objects to the file ``records`` in its working directory::
 
-    {"kind": "attached"}                the program may install the filter for ``CALLS``, and start
+    {"kind": "attached"}                the program may install the tracer's filter, and start
     {"kind": "off", "reason": TEXT}     nothing is reported
     {"kind": "gap", "reason": TEXT}     something may be missing
     {"kind": "late", "reason": CALL}    the tracer has extended a timeout
@@ -16,6 +16,7 @@ import contextlib
 import functools
 import json
 import os
+import selectors
 import signal
 import stat
 import sys
@@ -23,14 +24,13 @@ import time
 from collections.abc import Callable, Mapping
 
 if __package__:
-    from splitbrain.substrates.sockets import file_changes, interception, resumption
+    from splitbrain.substrates.sandbox import file_changes, resumption, tracer
 else:
     import file_changes  # type: ignore[import-not-found,no-redef]
-    import interception  # type: ignore[import-not-found,no-redef]
     import resumption  # type: ignore[import-not-found,no-redef]
+    import tracer  # type: ignore[import-not-found,no-redef]
 
 RECORDS, PROXY_SOCKET = "records", "proxy"
-CALLS = (*file_changes.FileChanges.calls, "io_uring_setup")
 _POLL_S = 0.005
 _SYSTEM_TOOLS = (
     "chfn", "chsh", "expiry", "chage", "gpasswd", "mount", "newgrp", "pam_timestamp_check",
@@ -89,13 +89,7 @@ def _trace(launcher: str, search_path: str, mounts: Mapping[str, bool]) -> None:
             os.write(records, json.dumps({"kind": kind, "reason": reason}).encode() + b"\n")
 
     changes = _ContainerChanges(functools.partial(write, "gap"))
-    interceptor = interception.Interceptor(
-        CALLS,
-        lambda *_: write("gap", "it uses io_uring"),
-        functools.partial(write, "off"),
-        functools.partial(write, "late"),
-        changes,
-    )
+    own_tracer = tracer.Tracer(selectors.DefaultSelector(), lambda *_: None)
     pid = _find_process(launcher)
     # Absolute symbolic links must resolve as in the program, but none of its code may be imported.
     sys.meta_path.clear()
@@ -103,12 +97,18 @@ def _trace(launcher: str, search_path: str, mounts: Mapping[str, bool]) -> None:
     os.chdir("/")
     for target, is_lasting in mounts.items():
         changes.is_lasting[f"{os.path.realpath(target)}/"] = is_lasting
-    if reason := _reason_to_abstain(pid, search_path):
+    reason = _reason_to_abstain(pid, search_path)
+    if not reason:
+        try:
+            own_tracer.attach(pid, changes, functools.partial(write, "late"))
+        except OSError as error:
+            reason = f"ptrace: {error.strerror}"
+    if reason:
         write("off", reason)
-    elif interceptor.attach(pid):
-        write("attached")
-        signal.pause()  # the kernel kills this process when the other container exits
-    os._exit(0)
+        os._exit(0)
+    write("attached")
+    while True:  # the kernel kills this process when the other container exits
+        own_tracer.step()
 
 
 if __name__ == "__main__":

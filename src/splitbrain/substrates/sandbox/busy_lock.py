@@ -3,7 +3,7 @@
 SQLite does not block on a lock. It tries again after 1 ms, and then less often, up to every 100 ms.
 A thread has therefore given up when its tries end, or when they begin again with a short interval.
 
-Keepers import this file as a top-level module, so it uses only the standard library.
+``sidecar`` imports this file as a top-level module, so it uses only the standard library.
 """
 
 from __future__ import annotations
@@ -78,7 +78,14 @@ class BusyLock:
         self._on_end = on_end
         self._waiters: dict[int, _Waiter] = {}
         self.is_held = True
-        threading.Thread(target=self._hold, daemon=True).start()
+        self._is_over = threading.Event()
+        self._thread = threading.Thread(target=self._hold, daemon=True)
+        self._thread.start()
+
+    def release(self) -> None:
+        """End the lock now, without ``on_end``."""
+        self._is_over.set()
+        self._thread.join()
 
     def note_try(self, thread: int) -> None:
         if thread in self._waiters:
@@ -90,10 +97,13 @@ class BusyLock:
         return not all(waiter.has_given_up for waiter in list(self._waiters.values()))
 
     def _hold(self) -> None:
-        time.sleep(max(_POLL_S, self._earliest_end_s - time.monotonic()))
-        while self._is_awaited() and time.monotonic() < self._latest_end_s:
-            time.sleep(_POLL_S)
+        wait_s = max(_POLL_S, self._earliest_end_s - time.monotonic())
+        while not self._is_over.wait(wait_s):
+            if not self._is_awaited() or time.monotonic() >= self._latest_end_s:
+                break
+            wait_s = _POLL_S
         is_awaited = self._is_awaited()
         self.is_held = False
         os.close(self._file)
-        self._on_end(is_awaited)
+        if not self._is_over.is_set():
+            self._on_end(is_awaited)

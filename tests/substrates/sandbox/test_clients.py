@@ -11,7 +11,6 @@ import sys
 import pytest
 
 from splitbrain.substrates.docker.compose import client_access
-from splitbrain.substrates.docker.compose.confinement import Policy
 
 pytestmark = pytest.mark.processes
 CLIENT = """
@@ -58,7 +57,7 @@ def confined(tmp_path):
     def run(*argv, published=()):
         log = str(tmp_path / "refused")
         command = client_access._confined(
-            argv, hosts=["127.0.0.2"], proxies=[], published=published, log=log
+            argv, hosts=["127.0.0.2"], published=published, log=log
         )
         return subprocess.run(command, capture_output=True, text=True, check=False)
 
@@ -70,7 +69,9 @@ def test_a_published_port_leads_to_the_copy_and_others_are_refused(confined, tmp
         socket.create_server(("127.0.0.1", 0)) as original,
         socket.create_server(("127.0.0.1", 0)) as other,
         socket.create_server(("127.0.0.2", 0)) as copy,
+        socket.socket(type=socket.SOCK_DGRAM) as datagrams,
     ):
+        datagrams.bind(other.getsockname())
         ports = [server.getsockname()[1] for server in (original, other, copy)]
         # The program is a grandchild.
         argv = (
@@ -121,12 +122,6 @@ def test_only_the_programs_own_unix_sockets_are_allowed(confined, tmp_path, monk
         assert select.select([original, abstract], [], [], 0)[0] == []
     refused = (tmp_path / "refused").read_text().splitlines()
     assert refused == [f"{tmp_path}/run/db", f"{tmp_path}/hard", f"@{name}"]
-
-
-def test_the_dns_port_of_another_server_is_refused():
-    policy = Policy([], [], [], os.devnull, resolvers=["192.0.2.1"])
-    assert policy.destination(("192.0.2.1", 53)) == ("192.0.2.1", 53)
-    assert policy.destination(("192.0.2.2", 53)) is None
 
 
 def test_the_exit_of_the_program_is_passed_on(confined):

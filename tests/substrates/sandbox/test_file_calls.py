@@ -2,11 +2,8 @@
 
 import asyncio
 import contextlib
-import json
 import shutil
 import sqlite3
-import subprocess
-import sys
 import tempfile
 
 import pytest
@@ -15,8 +12,7 @@ from splitbrain.substrates.proxy import Action, Trigger
 from splitbrain.substrates.proxy.files.link import FileLink
 from splitbrain.substrates.proxy.files.names import FileNames
 from splitbrain.substrates.proxy.watch import CallWatch
-from splitbrain.substrates.sockets.recorder import command_prefix
-from splitbrain.substrates.tools.process_tree import command
+from tests.substrates.sandbox import machines
 
 CHANGES = """
 import mmap, os, shutil, tempfile
@@ -50,9 +46,9 @@ sqlite3.connect("app.db", isolation_level=None).executescript('''
 """
 
 
-def trace(program, data, inspect=lambda: None):
+def trace(program, data, inspect=lambda: None, machine="namespaces"):
     """Hold a program on both sides of each call. Return the calls, each with what was inspected."""
-    calls, records = [], data.parent / "records"
+    calls = []
 
     def on_call(call):
         calls.append((call, inspect()))
@@ -64,17 +60,18 @@ def trace(program, data, inspect=lambda: None):
 
     async def run(address):
         files = {"address": address, "roots": {str(data.resolve()): ""}, "ignored": []}
-        argv = command_prefix(str(records), (), is_server=False, files=files)
-        argv += command([sys.executable, "-S", "-c", program])
+        code = f"""
+prefix = sandbox.tracing_prefix("web", {files}, is_keeper=False)
+subprocess.run([*prefix, sys.executable, "-Sc", {program!r}], cwd="data", check=True)
+"""
+        writable = [str(data.parent)]
         async with await FileLink("files", watch, FileNames()).listen(address):
-            return await asyncio.to_thread(subprocess.check_output, argv, cwd=data, timeout=60)
+            return await asyncio.to_thread(
+                machines.run, code, data.parent, machine, writable=writable
+            )
 
     with tempfile.TemporaryDirectory() as short:
-        output = asyncio.run(run(f"{short}/link"))
-    assert json.loads(output.splitlines()[-1]) == {"code": 0}
-    for record in map(json.loads, records.read_text().splitlines()):
-        assert record["kind"] == "off", record
-        pytest.skip(record["reason"])
+        assert asyncio.run(run(f"{short}/link")) == (None, [])
     return calls
 
 
@@ -84,8 +81,11 @@ def data(tmp_path):
     return tmp_path / "data"
 
 
-def test_each_change_is_a_call_or_a_notice(data):
-    calls = [call for call, _ in trace(CHANGES, data) if call.side == "request"]
+@pytest.mark.parametrize("machine", machines.MACHINES)
+def test_each_change_is_a_call_or_a_notice(data, machine):
+    calls = [
+        call for call, _ in trace(CHANGES, data, machine=machine) if call.side == "request"
+    ]
 
     assert [call.signature for call in calls if call.protocol == "file"] == [
         "mkdir store",

@@ -9,7 +9,7 @@ began, so a thread is *timed*, by a stop at each of its calls, while it has a ch
 ignores. If a signal interrupts a call with a timeout in any other thread, the timeout begins again.
 That is reported, and the thread is timed from then on.
 
-Keepers import this file as a top-level module, so it uses only the standard library.
+``sidecar`` imports this file as a top-level module, so it uses only the standard library.
 """
 
 from __future__ import annotations

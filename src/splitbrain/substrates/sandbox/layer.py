@@ -1,0 +1,180 @@
+"""Undoes the changes that an attempt has made to the files outside the test.
+
+The sweep's process and its servers outlive an attempt, so the overlay cannot be replaced. Instead,
+each path that differs from the *baseline* is restored through the overlay. The baseline consists of
+the machine's files, and of the changes that were made while ``keeping``.
+
+This runs inside the sandbox, so even a mistake cannot reach a real file.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import stat
+import tempfile
+from collections.abc import Callable, Collection, Iterator, Mapping
+
+from splitbrain.substrates.sandbox.paths import CACHES, is_within
+
+_Signature = tuple[int, ...] | None
+"""Differs whenever a file has changed. It is None if the file is missing."""
+
+
+class Layers:
+    """The layers of one sandbox.
+
+    Args:
+        layers: as in ``Description``.
+        machine: the directory that has the machine's files.
+        directory: a private one, for copies.
+        exempt: the patterns of the paths that are never restored.
+        in_use: returns the files, sockets and working directories of the running processes.
+    """
+
+    def __init__(
+        self,
+        layers: Mapping[str, str],
+        machine: str,
+        directory: str,
+        exempt: Collection[str],
+        in_use: Callable[[], Collection[str]],
+    ) -> None:
+        self._layers = layers
+        self._machine = machine
+        self._directory = directory
+        self._exempt = exempt
+        self._in_use = in_use
+        self._baseline: dict[str, _Signature] = {}
+        self._copies: dict[str, str] = {}
+        """For each path that was kept, its copy, which is missing if the file was."""
+        self._copy_count = 0
+
+    def keep(self) -> None:
+        """Add all changes so far to the baseline."""
+        self._keep(self._scan(), self._baseline)
+
+    @contextlib.contextmanager
+    def keeping(self) -> Iterator[None]:
+        """Add the changes during a block to the baseline, but not earlier ones."""
+        before = self._scan()
+        try:
+            yield
+        finally:
+            self._keep(self._scan(), before)
+
+    def _keep(
+        self, signatures: Mapping[str, _Signature], before: Mapping[str, _Signature]
+    ) -> None:
+        for path in _differing(signatures, before):
+            self._copy_count += 1
+            copy = f"{self._directory}/kept-{self._copy_count}"
+            if signatures.get(path) is not None:
+                with contextlib.suppress(OSError):  # a server may have removed it
+                    _copy(path, copy)
+            self._copies[path] = copy
+            self._baseline[path] = signatures.get(path)
+
+    def reset(self) -> None:
+        """Restore the baseline, except for what a running process uses."""
+        signatures = self._scan()
+        paths = _differing(signatures, self._baseline)
+        if paths:
+            paths = self._without_used(paths)
+        for path in filter(signatures.get, reversed(paths)):
+            with contextlib.suppress(OSError):  # a directory may have a file that is in use
+                self._remove_unless_original(path)
+        for path in paths:
+            with contextlib.suppress(OSError):
+                _copy(self._original(path), path)
+            self._baseline[path] = _signature(path)
+
+    def _original(self, path: str) -> str:
+        return self._copies.get(path, self._machine + path)
+
+    def _without_used(self, paths: list[str]) -> list[str]:
+        """A server that a fixture has started keeps all of a new directory in which it runs."""
+        used = self._in_use()
+        homes = [path for path in used if os.path.isdir(path) and self._is_new(path)]
+        return [path for path in paths if path not in used and not is_within(path, homes)]
+
+    def _is_new(self, path: str) -> bool:
+        return path not in self._layers and not os.path.lexists(self._machine + path)
+
+    def _remove_unless_original(self, path: str) -> None:
+        if not _is_directory(path):
+            os.unlink(path)
+        elif not _is_directory(self._original(path)):
+            os.rmdir(path)
+
+    def _scan(self) -> dict[str, _Signature]:
+        """Return the signature of each path that may differ from the machine's, parents first."""
+        signatures: dict[str, _Signature] = {}
+        for directory, upper in self._layers.items():
+            self._scan_directory(directory, upper, signatures)
+        return signatures
+
+    def _scan_directory(
+        self, directory: str, upper: str, signatures: dict[str, _Signature]
+    ) -> None:
+        """Below anything but a directory, even a link to one, the machine's files are missing."""
+        signature = signatures.get(directory, (stat.S_IFDIR,))
+        exists = signature is not None and stat.S_ISDIR(signature[0])
+        names = _names(self._machine + directory)
+        if exists:
+            names = _names(upper) | (names ^ _names(directory))
+        for name in names:
+            path = os.path.join(directory, name)
+            if path in self._layers or self._is_exempt(path):
+                continue
+            signatures[path] = _signature(path) if exists else None
+            self._scan_directory(path, f"{upper}/{name}", signatures)
+
+    def _is_exempt(self, path: str) -> bool:
+        """Libraries create a private temporary directory once, and then keep using its name."""
+        if CACHES.search(path) or is_within(path, self._exempt) or os.path.ismount(path):
+            return True
+        is_temporary = is_within(path, [tempfile.gettempdir()]) and self._is_new(path)
+        return is_temporary and _signature(path) == (stat.S_IFDIR | stat.S_IRWXU,)
+
+
+def _differing(now: Mapping[str, _Signature], before: Mapping[str, _Signature]) -> list[str]:
+    """A path that has left the layer is missing. Parents come first."""
+    paths = now.keys() | before.keys()
+    return sorted(path for path in paths if path not in before or now.get(path) != before[path])
+
+
+def _signature(path: str) -> _Signature:
+    try:
+        status = os.lstat(path)
+    except OSError:
+        return None
+    if stat.S_ISDIR(status.st_mode):
+        return (status.st_mode,)
+    return status.st_mode, status.st_ino, status.st_size, status.st_ctime_ns
+
+
+def _is_directory(path: str) -> bool:
+    return os.path.isdir(path) and not os.path.islink(path)
+
+
+def _names(directory: str) -> set[str]:
+    try:
+        return set(os.listdir(directory)) if _is_directory(directory) else set()
+    except OSError:
+        return set()
+
+
+def _copy(source: str, target: str) -> None:
+    """Copy a file or a link, or a directory without its contents."""
+    status = os.lstat(source)
+    if stat.S_ISDIR(status.st_mode):
+        os.makedirs(target, exist_ok=True)
+        shutil.copymode(source, target)
+    elif stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode):
+        shutil.copy2(source, target, follow_symlinks=False)
+    else:
+        return
+    if os.geteuid() == 0:
+        os.lchown(target, status.st_uid, status.st_gid)
