@@ -55,6 +55,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as directory:
         Path(directory, "test_cost.py").write_text(TEST)
         argv = [sys.executable, "-m", "pytest", "-q", "--no-summary", "test_cost.py"]
+        argv.append("--splitbrain-writable=figures")
         subprocess.run(argv, cwd=directory, check=True)
         print(Path(directory, "figures").read_text(), end="")
 

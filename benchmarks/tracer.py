@@ -1,7 +1,7 @@
-"""Measure what the tracer of a sweep's programs costs, for several kinds of operation.
+"""Measure what the sandbox and the tracer of a sweep cost, for several kinds of operation.
 
-Each loop runs in a new Python process, with and without the tracer. As in a sweep, the proxy holds
-each change to a file. The script prints the best of several runs, and asserts nothing.
+Each loop runs in a new Python process, first unconfined, and then traced in a sandbox. As in a sweep,
+the proxy holds each change to a file. The script prints the best of several runs, and asserts nothing.
 """
 
 from __future__ import annotations
@@ -21,7 +21,9 @@ from splitbrain.contracts.testbed import NullJournal, RunInfo
 from splitbrain.env.random import Random
 from splitbrain.substrates.proxy import LinkSpec
 from splitbrain.substrates.proxy.client import Proxies
-from splitbrain.substrates.sockets import recorder
+from splitbrain.substrates.sandbox import inside
+from splitbrain.substrates.sandbox.launch import Permissions, run_in_sandbox
+from splitbrain.substrates.tools.private import data_parent
 from splitbrain.substrates.tools.process_tree import command
 
 RUNS = 3
@@ -70,8 +72,8 @@ async def start_s(prefix: Sequence[str], directory: Path) -> float:
     return min(times_s)
 
 
-def print_row(name: str, untraced_s: float, traced_s: float) -> None:
-    print(f"{name:34}{untraced_s * 1e6:10,.1f}{traced_s * 1e6:12,.1f}")
+def print_row(name: str, duration_s: float) -> None:
+    print(f"  {name:34}{duration_s * 1e6:10,.1f} µs", flush=True)
 
 
 async def measure(directory: Path) -> None:
@@ -91,18 +93,19 @@ async def measure(directory: Path) -> None:
         await proxies.watch([link.name], proxies.release)
         listener = socket.create_server(("127.0.0.1", 0), backlog=4096)  # it accepts nothing
         _, port = resources.enter_context(listener).getsockname()
-        records = str(directory / "records")
         files = {"address": link.files, "roots": {str(directory): ""}, "ignored": []}
-        prefix = recorder.command_prefix(records, [port], is_server=False, files=files)
-        print(f"{'microseconds':34}{'untraced':>10}{'traced':>12}")
+        sandbox = inside.current()
+        print("traced in a sandbox" if sandbox.is_confined else "unconfined")
+        prefix = sandbox.tracing_prefix("program", files, is_keeper=True)
         for name, (count, statement) in OPERATIONS.items():
             program = LOOP.format(count=count, statement=statement)
-            times_s = [await loop_s(each, program, directory, port) for each in ((), prefix)]
-            print_row(name, *times_s)
-        prefixes = ((), recorder.exec_prefix(records, []))
-        print_row("start of an --act command", *[await start_s(p, directory) for p in prefixes])
+            print_row(name, await loop_s(prefix, program, directory, port))
+        prefix = sandbox.tracing_prefix("client", files, is_keeper=False)
+        print_row("start of an --act command", await start_s(prefix, directory))
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as scratch:
+    with tempfile.TemporaryDirectory(dir=data_parent()) as scratch:
         asyncio.run(measure(Path(scratch).resolve()))
+    if not inside.current().is_confined:
+        sys.exit(run_in_sandbox([sys.executable, __file__], Permissions()))

@@ -403,7 +403,7 @@ def known_flags(program: str, command: str = "") -> set[str]:
 @pytest.mark.parametrize("command", documented_commands())
 @pytest.mark.usefixtures("_documented_drill")
 def test_documented_commands_are_accepted(command: str) -> None:
-    program, *words = shlex.split(command)
+    program, *words = shlex.split(command.replace("splitbrain pytest", "pytest"))
     if program == "pytest" or words[0] == "hunt":
         assert set(re.findall(r"--[a-z-]+", command)) <= known_flags(program, *words[:1])
         return

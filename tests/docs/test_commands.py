@@ -51,7 +51,7 @@ def test_commands_use_only_existing_flags():
         try:
             while isinstance(command, click.Group):
                 _, command, arguments = command.resolve_command(context, arguments)
-                context = click.Context(command, context)
+                context = click.Context(command, context, **command.context_settings)
             command.make_parser(context).parse_args(list(arguments))
         except click.UsageError as error:
             problems.append(f"{page}: {error.format_message()}")

@@ -824,8 +824,8 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
         "fix the exception or the exit that the verdict names; a check must fail with `assert`",
     ),
     "bypassed": UnknownReason(
-        "some traffic of a sweep's application bypassed the proxy, so it got no faults",
-        "use the addresses that the sweep provides",
+        "a sweep's sandbox refused a connection or a write, or traffic bypassed the proxy",
+        "use the addresses that the sweep provides, or allow the link or path that the verdict names",
     ),
     "no-check": UnknownReason(
         "a sweep had no check, so it could only list leads",

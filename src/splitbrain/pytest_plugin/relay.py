@@ -144,7 +144,7 @@ def _run_second_session(item: pytest.Item, environment: Mapping[str, str]) -> _R
         result.interruption = "", None
     if not result.reports:
         headline = (
-            f"splitbrain: pytest exited with {ending.code} in the sandbox, without a verdict"
+            f"splitbrain: pytest exited with {ending.code} in the sandbox, without a report"
         )
         if ending.refusals:
             headline = f"UNKNOWN: {ending.notes()[0]}"

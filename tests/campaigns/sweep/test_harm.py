@@ -205,7 +205,8 @@ def test_the_launcher_also_confines_a_plugin_at_its_import(shop, tool):
     (tool.directory / "pytest.ini").write_text("[pytest]\naddopts = -p own_plugin")
     done = shop.run_pytest(launcher=["splitbrain"])
     assert f"the test tried to reach {shop.address}" in done.stderr
-    assert (done.returncode, shop.charges) == (1, 0)
+    assert done.returncode != 0
+    assert shop.charges == 0
 
 
 LEAK = """

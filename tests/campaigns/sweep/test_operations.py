@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.substrates.sockets.busy_lock import BusyLock
+from splitbrain.substrates.sandbox.busy_lock import BusyLock
 from tests.campaigns.sweep.test_sweeps import run_tests
 
 pytestmark = pytest.mark.processes

@@ -32,6 +32,7 @@ def sweep(directory, name, *, costly_s=1000, ready_s=60):
         f"stack.StackApplication.ready_s = lambda *_: {ready_s}\n"
     )
     argv = [sys.executable, "-m", "pytest", f"starts.py::test_{name}", "-rA", "-v"]
+    argv.append(f"--splitbrain-writable={name}.log")
     done = subprocess.run(argv, cwd=directory, capture_output=True, text=True, check=False)
     print(done.stdout, done.stderr)
     return done.stdout, (directory / f"{name}.log").read_text().split()

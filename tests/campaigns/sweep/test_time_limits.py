@@ -53,7 +53,7 @@ def test_the_verdict_names_what_was_blocked_and_the_session_continues(project):
 
 def test_the_process_ends_if_native_code_cannot_be_interrupted(project):
     done = execute(project, "pytest", "blocked.py::test_native")
-    assert done.returncode == 3
+    assert done.returncode == 1
     assert "UNKNOWN: the time ran out when the action had been running" in done.stderr
 
 

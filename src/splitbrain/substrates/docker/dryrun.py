@@ -46,7 +46,8 @@ Print = Callable[[str], None]
 
 LABEL = "dry-run"
 FILES = "RUN/sockets"
-"""The directory for the nodes' files. ``RUN`` stands for the run directory."""
+"""The directory for the nodes' files. ``RUN`` stands for the run directory, and ``PRIVATE`` for the
+private one that has their data."""
 
 
 class DryNode:
@@ -227,7 +228,7 @@ class DryTestbed:
 
     def mount(self, node: str) -> str:
         """Print the commands that would mount a node's lossy disk, and return the mount point."""
-        data = f"RUN/data/{node}"
+        data = f"PRIVATE/data/{node}"
         self.say(f"mv {data} {data}.synced; mkdir {data}")
         module = "splitbrain.substrates.lossy_disk"
         self.say(f"python3 -m {module} {data}.synced {data} {FILES}/{node}/disk &")

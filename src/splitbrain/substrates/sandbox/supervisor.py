@@ -315,6 +315,7 @@ class _Supervisor:
             self._tracer.step(_POLL_S)
         while self._others or self._code is None:
             self._tracer.step()
+        self._tracer.step(0)  # reaps the last ones, which a container's init may never do
 
     def _clean_up(self) -> None:
         for path in self._paths.shared_memory:

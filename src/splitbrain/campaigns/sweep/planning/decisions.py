@@ -430,6 +430,3 @@ def _gap_at_stake(entry: CallEntry) -> Treatment | None:
     if entry.call.is_file and entry.call.point.occurrence > 1:
         return None  # buffering and the size of the data decide how many writes there are
     return entry.origin.gap if entry.call.needs_fault and not entry.call.is_idle else None
-
-
-# --- traffic outside the proxy ------------------------------------------------------------------
