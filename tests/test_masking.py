@@ -138,12 +138,13 @@ def test_a_sweep_stores_no_secret_and_can_be_repeated():
     assert not files_with_secrets("token")
 
 
-def test_a_killed_verify_leaves_no_sweep_and_heal_masks_its_logs():
+def test_a_killed_verify_leaves_no_sweep_and_no_secret_in_its_logs():
     sweep_a_script()
-    Path("tidy.sh").write_text("touch started; sleep 600")
+    started = Path("state/splitbrain/started")  # the sandbox does not discard this
+    Path("tidy.sh").write_text(f"touch {started}; sleep 600")
     with subprocess.Popen(["splitbrain", "verify", "store/latest"]) as verify:
         try:
-            wait_for(Path("started").exists, "the action")
+            wait_for(started.exists, "the action")
             [link] = Path("state/splitbrain/runs").glob("*.json")
             sweep = json.loads(link.read_text())
             log = Path(sweep["journal"]).with_name("logs") / "n1.log"
@@ -156,7 +157,7 @@ def test_a_killed_verify_leaves_no_sweep_and_heal_masks_its_logs():
         )
     finally:
         procfs.send_signal(sweep["pid"], sweep["start"], 9)
-        shell("splitbrain heal", 0)
+    wait_for(lambda: not link.exists(), "the cleanup")
     assert not files_with_secrets("token")
 
 

@@ -263,7 +263,7 @@ def test_action_runs_the_documented_sweep_and_uploads_its_failure(runner: Path) 
 @pytest.mark.processes
 @pytest.mark.parametrize("kind", ["INT", "KILL"])
 def test_canceled_sweep_leaves_no_process(runner: Path, kind: str) -> None:
-    """The sweep's action records the server's process, and then signals splitbrain."""
+    """splitbrain gets the signal during the sweep's first action."""
     (runner / "web.sh").write_text(
         f'echo $$ > pid; exec "{sys.executable}" -m http.server "$1"'
     )
@@ -272,9 +272,10 @@ def test_canceled_sweep_leaves_no_process(runner: Path, kind: str) -> None:
     )
     tool = runner / "bin" / "splitbrain"
     tool.write_text(tool.read_text().replace("exec", "echo $$ > sweep-pid; exec"))
-    act = f"sh -c 'kill -{kind} $(cat sweep-pid); sleep 60'"
-    args = shlex.join(["--load", "shop.py", "--act", act, "--check", "true"])
-    done = run_action_step(runner, RUN, command="sweep", args=args)
+    cancel = f"until [ -e acting ]; do sleep 0.1; done; kill -{kind} $(cat sweep-pid)"
+    args = "--load shop.py --act 'sh -c \"touch acting; sleep 60\"' --check true --writable ."
+    with subprocess.Popen(["timeout", "120", "sh", "-c", cancel], cwd=runner):
+        done = run_action_step(runner, RUN, command="sweep", args=args)
     assert done.returncode == {"INT": 3, "KILL": 137}[kind], done.stdout + done.stderr
     if kind == "INT":
         assert artifact(runner) == ["splitbrain-junit.xml", "report.html", "sweep.json", "runs"]

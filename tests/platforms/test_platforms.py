@@ -58,6 +58,7 @@ ALSO_ON_MACOS = {
 }
 ONLY_ON_LINUX = {
     "sweep": "--load shop.py --act true --check true",
+    "pytest": "test_shop.py",
     "image build": "",
     "check-client": "--load splitbrain.toml",
     "heal": "",

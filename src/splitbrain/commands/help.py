@@ -13,8 +13,8 @@ import click
 from splitbrain.env.platforms import ONLY_LINUX, Platforms, require_platform
 
 COMMAND_GROUPS: Final[Mapping[str, tuple[str, ...]]] = {
-    "Find bugs": ("sweep", "pytest", "hunt", "run", "check"),
-    "More ways to test": ("demo", "drill", "experiment", "mark"),
+    "Find bugs": ("sweep", "hunt", "run", "check"),
+    "More ways to test": ("pytest", "demo", "drill", "experiment", "mark"),
     "Analyze": (
         "report",
         "serve",

@@ -20,6 +20,10 @@ if TYPE_CHECKING:
     cls=Command,
     short_help="Browse stored runs in a web interface.",
     platforms=LINUX_AND_MACOS,
+    groups={
+        "Server": ("--results-dir", "--host", "--port"),
+        "Access": ("--token", "--allow-host", "--certfile", "--keyfile", "--unencrypted"),
+    },
     examples=("splitbrain serve", "splitbrain serve --results-dir ci-results --port 9000"),
 )
 @STORE
@@ -59,7 +63,7 @@ if TYPE_CHECKING:
     type=click.Path(exists=True, dir_okay=False),
     metavar="FILE",
     help="Serve HTTPS with this certificate, in PEM format. An address other than loopback "
-    "requires it, or --unencrypted.",
+    "requires it, or --unencrypted. Default: plain HTTP.",
 )
 @click.option(
     "--keyfile",
