@@ -108,4 +108,4 @@ if __name__ == "__main__":
     with tempfile.TemporaryDirectory(dir=data_parent()) as scratch:
         asyncio.run(measure(Path(scratch).resolve()))
     if not inside.current().is_confined:
-        sys.exit(run_in_sandbox([sys.executable, __file__], Permissions()))
+        raise SystemExit(run_in_sandbox([sys.executable, __file__], Permissions()))

@@ -77,7 +77,9 @@ def run(temp: Path) -> int:
         "pytest": ["pytest", f"--splitbrain-results-dir={store}", f"--junit-xml={junit}"],
     }
     if any(word.startswith("--splitbrain-sweep") for word in words_of("args")):
-        command_lines["pytest"].insert(0, "splitbrain")  # it also confines the project's plugins
+        command_lines["pytest"].insert(
+            0, "splitbrain"
+        )  # it also confines the project's plugins
     program, *arguments = command_lines[command]
     if command != "drill":  # an application may start the programs that packages has installed
         os.environ["PATH"] = f"{programs}{os.pathsep}{os.environ['PATH']}"

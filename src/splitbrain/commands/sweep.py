@@ -612,9 +612,9 @@ def _repeat_command(ctx: click.Context, texts: Sequence[str]) -> str:
 
 
 def _print(sweeper: Sweeper, junit: Path | None, *, as_json: bool) -> None:
+    from splitbrain.campaigns.sweep.permissions import permit_report
     from splitbrain.results.json_encoding import encode_json
     from splitbrain.results.sweep_junit import write_junit
-    from splitbrain.substrates.sandbox import inside
 
     assert sweeper.directory is not None
     if as_json:
@@ -622,5 +622,5 @@ def _print(sweeper: Sweeper, junit: Path | None, *, as_json: bool) -> None:
     else:
         click.echo(sweeper.text)
     if junit is not None:
-        inside.current().make_writable(junit)
+        permit_report(junit)
         write_junit(junit, sweeper.record, sweeper.directory)

@@ -63,6 +63,9 @@ def override_options(config: pytest.Config, *, may_debug: bool = False) -> None:
     options |= {name: value for name, value in _OVERRIDES.items() if name in options}
     if not may_debug:
         options |= {"usepdb": False, "trace": False}
+    sandbox = inside.surrounding()
+    if sandbox is not None and not sandbox.has_mounts:  # the project cannot be written
+        config._inicache["cache_dir"] = f"{sandbox.directory}/pytest-cache"
 
 
 def disable_coverage_plugin(early_config: pytest.Config) -> None:

@@ -299,6 +299,11 @@ def point_latest(store: Path, directory: Path) -> None:
     new_link.replace(store / "latest")
 
 
+def replacement_of(path: Path) -> Path:
+    """Return the temporary file of ``write_bytes``."""
+    return path.with_name(f".{path.name}.{os.getpid()}")
+
+
 def write_bytes(path: Path, data: bytes) -> None:
     """Replace a file atomically, so that readers see either the old or the new content.
 
@@ -310,7 +315,7 @@ def write_bytes(path: Path, data: bytes) -> None:
     """
     if path.suffix in _TEXT_SUFFIXES:
         data = mask(data)
-    new_file = path.with_name(f".{path.name}.{os.getpid()}")
+    new_file = replacement_of(path)
     try:
         new_file.write_bytes(data)
         new_file.replace(path)

@@ -104,6 +104,7 @@ def enter() -> None:
     """
     try:
         become_owner(_CLONE_NEWNET | _CLONE_NEWNS)
+        keep_capabilities()
         _enable_loopback()
     except OSError as error:
         raise HostError(_explain(str(error.strerror))) from None
@@ -118,7 +119,6 @@ def become_owner(namespaces: int) -> None:
     Path("/proc/self/setgroups").write_bytes(b"deny")
     Path("/proc/self/uid_map").write_bytes(b"%d %d 1" % (user, user))
     Path("/proc/self/gid_map").write_bytes(b"%d %d 1" % (group, group))
-    _keep_capabilities()
 
 
 def serve(fd: int) -> None:
@@ -139,8 +139,8 @@ def exit_with_parent() -> None:
     _call("prctl", _PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
 
 
-def _keep_capabilities() -> None:
-    """Make the capabilities ambient. Otherwise, only root would keep them in a new program."""
+def keep_capabilities() -> None:
+    """Drop most capabilities, and make the others ambient, so that a new program keeps them."""
     mask = sum(1 << capability for capability in _KEPT_CAPABILITIES)
     header = ctypes.create_string_buffer(struct.pack("Ii", _CAPABILITY_VERSION_3, 0))
     # The effective, permitted and inheritable sets, for capabilities 0 to 31 and then 32 to 63

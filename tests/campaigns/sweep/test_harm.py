@@ -213,7 +213,8 @@ LEAK = """
 import logging, os, pathlib, tempfile
 
 @pytest.fixture(scope="session", autouse=True)
-def settings():
+def settings(request):
+    request.config.cache.mkdir("downloads")
     (pathlib.Path.home() / "settings").touch()
 
 def leak():
@@ -263,7 +264,8 @@ def sweep_command(tool, machine, *flags):
 
 def test_without_namespaces_the_verdict_names_the_path_and_the_setting_allows_it(tool):
     mine = tool.directory / "mine"
-    done = sweep_command(tool, "no-namespaces")
+    done = sweep_command(tool, "no-namespaces", "--junit=junit.xml")
+    assert "tried to change" in (tool.directory / "junit.xml").read_text()
     assert f"UNKNOWN: the test's touch tried to change {mine}" in done.stdout
     assert (done.returncode, mine.exists()) == (3, False)
     (path,) = re.findall("--writable (.*)", done.stdout)

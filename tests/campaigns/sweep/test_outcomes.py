@@ -128,7 +128,9 @@ def test_replay_repeats_a_failure_from_another_directory(project, tmp_path_facto
     execute(project, "pytest", test, "-x", "-o", "console_output_style=count")
     done = execute(elsewhere, "splitbrain", "replay", project / "store/latest", "--json")
     assert (done.returncode, json.loads(done.stdout)["verdict"]) == (1, "invalid")
-    assert done.stderr.startswith(f"repeat  splitbrain pytest {test} -o console_output_style=count '--")
+    assert done.stderr.startswith(
+        f"repeat  splitbrain pytest {test} -o console_output_style=count '--"
+    )
 
 
 @pytest.mark.deep

@@ -5,6 +5,8 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 _FORBID = """
 import ctypes, os, struct, sys
 number = {"x86_64": (272, 317), "aarch64": (97, 277)}[os.uname().machine][int(sys.argv[1])]
@@ -17,10 +19,21 @@ os.execvp(sys.argv[2], sys.argv[2:])
 """
 PREFIXES = {
     "namespaces": (),
+    "ordinary-user": ("unshare", "--user", "--map-user=1000", "--map-group=1000"),
+    "mount-below": (
+        *("unshare", "-Urm", "sh", "-c"),
+        'mount -t tmpfs none tree/below && exec unshare -U --map-user=1000 --map-group=1000 "$@"',
+        "sh",
+    ),
     "no-namespaces": (sys.executable, "-ISc", _FORBID, "0"),  # as Docker's default profile does
     "no-seccomp": (sys.executable, "-ISc", _FORBID, "1"),
 }
 MACHINES = ["namespaces", "no-namespaces"]
+WITH_LAYERS = ["namespaces", "ordinary-user"]
+requires_namespaces = pytest.mark.skipif(
+    subprocess.run("unshare -Urm true", shell=True, capture_output=True).returncode != 0,
+    reason="this machine forbids namespaces",
+)
 _LAUNCH = """
 import json, sys
 from splitbrain.substrates.sandbox.launch import Permissions, run_in_sandbox

@@ -8,7 +8,13 @@ import time
 import pytest
 
 from splitbrain.substrates.tools import procfs
-from tests.substrates.sandbox.machines import MACHINES, launcher, run
+from tests.substrates.sandbox.machines import (
+    MACHINES,
+    WITH_LAYERS,
+    launcher,
+    requires_namespaces,
+    run,
+)
 
 pytestmark = pytest.mark.processes
 
@@ -56,17 +62,12 @@ def project(tmp_path):
     return tmp_path
 
 
-@pytest.fixture
-def has_layers(project):
-    if run("result = outcome(Path('probe').touch)", project)[0] != "ok":
-        pytest.skip("this machine forbids namespaces")
-
-
 @pytest.mark.essential
-@pytest.mark.usefixtures("has_layers")
-def test_in_a_layer_every_change_succeeds_and_none_is_real(project):
+@requires_namespaces
+@pytest.mark.parametrize("machine", WITH_LAYERS)
+def test_in_a_layer_every_change_succeeds_and_none_is_real(machine, project):
     before = contents(project)
-    result, events = run(CHANGES, project)
+    result, events = run(CHANGES, project, machine)
     assert (set(result.values()), events) == ({"ok"}, [])
     assert contents(project) == before
 
@@ -80,6 +81,14 @@ def test_without_namespaces_each_change_fails_and_is_named_except_in_the_home(pr
     names = {os.path.relpath(path, project) for kind, _, path in events if kind == "unwritable"}
     assert {"notes", "new", "made", "socket", "symlink", "tree/a"} <= names
     assert contents(project) == before
+
+
+@requires_namespaces
+def test_a_project_that_no_layer_can_cover_is_treated_as_without_namespaces(project):
+    code = "result = [outcome(Path(name).touch) for name in ('notes', 'report', Path.home() / 'a')]"
+    result, events = run(code, project, "mount-below", writable=[str(project / "report")])
+    assert result == ["EACCES", "ok", "ok"]
+    assert events == [("unwritable", "client", str(project / "notes"))]
 
 
 def test_without_namespaces_a_change_that_fails_anyway_is_no_refusal(project):
@@ -150,12 +159,13 @@ for _ in range(10):
 """
 
 
-@pytest.mark.usefixtures("has_layers")
+@requires_namespaces
+@pytest.mark.parametrize("machine", WITH_LAYERS)
 @pytest.mark.parametrize(
-    "seed", [10, *(pytest.param(n, marks=pytest.mark.deep) for n in range(11, 60))]
+    "seed", [10, *(pytest.param(n, marks=pytest.mark.deep) for n in range(11, 40))]
 )
-def test_a_reset_restores_the_baseline_after_any_changes(project, seed):
-    assert run(RESETS.replace("{seed}", str(seed)), project)[0] == []
+def test_a_reset_restores_the_baseline_after_any_changes(machine, project, seed):
+    assert run(RESETS.replace("{seed}", str(seed)), project, machine)[0] == []
 
 
 @pytest.mark.parametrize("machine", MACHINES)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from splitbrain.campaigns.sweep.observing.exclusions import Exclusions
 from splitbrain.campaigns.sweep.settings import SweepSettings
-from splitbrain.results.runs import fresh_directory
+from splitbrain.results.runs import fresh_directory, replacement_of
 from splitbrain.substrates.sandbox import inside
 from splitbrain.substrates.sandbox.messages import Permissions
 
@@ -34,6 +34,12 @@ def _store_bytecode() -> None:
         subprocess.run(
             [sys.executable, "-P", "-c", f"import {__package__}.execution"], check=False
         )
+
+
+def permit_report(path: Path) -> None:
+    """Let ``write_bytes`` replace a real file."""
+    inside.current().make_writable(path)
+    inside.current().make_writable(replacement_of(path))
 
 
 def create_sweep_directory(parent: Path, store: Path, subdirectory: str) -> Path:

@@ -45,27 +45,24 @@ def become(
         os.setsid()  # the launcher forwards the terminal's signals
         os.chdir(request.directory)
         environment = dict(request.environment)
-        places = _places(environment)
         machine, layers = -1, dict[str, str]()
         if has_mounts:
-            machine, layers = mounts.enter(directory, {os.getcwd(), *places.values()})
+            machine, layers = mounts.enter(directory, _wanted(environment, permissions))
             for path in _exposed(permissions, request.system_sockets, machine):
                 mounts.expose(machine, path)
             machine = _moved(machine, request.descriptors)
             os.set_inheritable(machine, True)
-        missing = [name for name, path in places.items() if not _is_protected(path, layers)]
-        needs_decisions = bool(missing) or not _is_protected(os.getcwd(), layers)
-        for variable in missing:
-            private = _substitute(variable, directory, environment)
-            layers[private] = private
+        else:
+            for variable in ("HOME", "TMPDIR"):
+                private = _substitute(variable, directory, environment)
+                layers[private] = private
         description = Description(directory, os.getpid(), machine, layers, permissions)
         environment[messages.DESCRIPTION] = json.dumps(description)
         environment[PRIVATE_DIRECTORY] = directory
         environment.pop(messages.CALLER, None)
         seccomp.call("prctl", _PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-        calls = (*network.CALLS, *(paths.CALLS if needs_decisions else ()))
-        message = json.dumps([description, needs_decisions]).encode() + b"\n"
-        seccomp.hold_for(supervisor, calls, message)
+        calls = network.CALLS if has_mounts else (*network.CALLS, *paths.CALLS)
+        seccomp.hold_for(supervisor, calls, json.dumps(description).encode() + b"\n")
         _execute(request, descriptors, environment, permissions)
     except Exception as error:  # noqa: BLE001 - this process must not return to the supervisor's code
         messages.send(supervisor, str(error))
@@ -73,19 +70,15 @@ def become(
         os._exit(_NOT_STARTED)
 
 
-def _places(environment: Mapping[str, str]) -> dict[str, str]:
-    """Return the directories in which programs expect to write, by their variables."""
-    return {
-        "HOME": os.path.realpath(environment.get("HOME") or os.path.expanduser("~")),
-        "TMPDIR": os.path.realpath(environment.get("TMPDIR") or _TEMPORARY),
-    }
-
-
-def _is_protected(path: str, layers: Mapping[str, str]) -> bool:
-    """Whether the writes in a directory go to a layer, if the directory exists."""
-    if not paths.is_within(path, layers):
-        return bool(layers) and not os.path.isdir(path)
-    return not (os.path.isdir(path) and os.statvfs(path).f_flag & os.ST_RDONLY)
+def _wanted(environment: Mapping[str, str], permissions: Permissions) -> set[str]:
+    """Return the directories in which programs expect to write, if the user may do that."""
+    places = [
+        os.getcwd(),
+        environment.get("HOME") or os.path.expanduser("~"),
+        environment.get("TMPDIR") or _TEMPORARY,
+        *(os.path.dirname(path) for path in permissions.writable if not os.path.isdir(path)),
+    ]
+    return {os.path.realpath(path) for path in places if os.access(path, os.W_OK)}
 
 
 def _substitute(variable: str, directory: str, environment: dict[str, str]) -> str:

@@ -66,7 +66,7 @@ class Sandbox(Unconfined):
         self.permissions = Permissions(*description.permissions)
         self._writable = list(self.permissions.writable)
         self._machine = "/nonexistent"
-        if description.machine >= 0:
+        if description.has_mounts:
             os.set_inheritable(description.machine, False)
             self._machine = f"/proc/self/fd/{description.machine}"
         self.layers = Layers(
@@ -96,7 +96,7 @@ class Sandbox(Unconfined):
         with contextlib.ExitStack() as undo:
             request(self._description, "permit", real)
             undo.callback(request, self._description, "forbid", real)
-            has_mounts = self._description.machine >= 0
+            has_mounts = self._description.has_mounts
             try:
                 os.makedirs(self._machine + real if has_mounts else real, exist_ok=True)
             except OSError as error:

@@ -98,6 +98,10 @@ class Description(NamedTuple):
     permissions: Sequence[Any]
 
     @property
+    def has_mounts(self) -> bool:
+        return self.machine >= 0
+
+    @property
     def address(self) -> str:
         return f"{self.directory}/socket"
 

@@ -35,21 +35,31 @@ def enter(directory: str, wanted: Collection[str]) -> tuple[int, dict[str, str]]
     """Return ``machine`` and ``layers`` of a ``Description``. This process must have one thread.
 
     Args:
-        wanted: directories to cover, however deep they are.
+        wanted: directories that must be covered, however deep they are.
 
     Raises:
-        OSError: namespaces are forbidden. The process is then unusable.
+        OSError: namespaces are forbidden, or one of those cannot be covered. The process is then
+            unusable.
     """
-    working_directory = os.getcwd()
     if os.geteuid() == 0:
         call("unshare", _NEW_MOUNTS | _NEW_IPC)
-    else:
-        from splitbrain.substrates.user_namespace import become_owner  # root does not need it
+        return _change_root(directory, wanted)
+    from splitbrain.substrates import user_namespace  # root does not need it
 
-        become_owner(_NEW_MOUNTS | _NEW_IPC)
+    user_namespace.become_owner(_NEW_MOUNTS | _NEW_IPC)
+    view = _change_root(directory, wanted)  # an overlay needs all capabilities
+    user_namespace.keep_capabilities()
+    return view
+
+
+def _change_root(directory: str, wanted: Collection[str]) -> tuple[int, dict[str, str]]:
+    working_directory = os.getcwd()
     call("mount", None, "/", None, _RECURSIVE | _SLAVE, None)
     root = _Root(directory, wanted)
     root.assemble()
+    for path in wanted:
+        if not os.access(root.path + path, os.W_OK):
+            raise OSError(f"cannot cover {path} with a layer")
     os.chdir(root.path)
     hiding_place = f"{directory}/machine"
     call("syscall", numbers()["pivot_root"], ".", f".{hiding_place}")

@@ -69,7 +69,6 @@ class _Supervisor:
             self._permissions, request.system_sockets, self, self._selector
         )
         self._paths = Paths([directory, *self._permissions.writable], self._refuse_change)
-        self._decides_paths = False
         self._events: dict[Event, None] = {}
         self._identities: dict[int, tuple[str, str]] = {}
         """That of the thread whose call is being decided."""
@@ -118,8 +117,7 @@ class _Supervisor:
         if not listeners:
             os.waitpid(pid, 0)
             return str(message)
-        description, self._decides_paths = message
-        self._description = Description(*description)
+        self._description = Description(*message)
         self._paths.layers = self._description.layers
         (self._listener,) = listeners
         os.set_inheritable(self._listener, False)
@@ -216,7 +214,7 @@ class _Supervisor:
         )
 
     def decide_creation(self, thread: int, path: str) -> int | None:
-        return self._paths.create(thread, path) if self._decides_paths else None
+        return None if self._description.has_mounts else self._paths.create(thread, path)
 
     def _refuse_change(self, thread: int, path: str) -> None:
         caller, program = self.identify(thread)

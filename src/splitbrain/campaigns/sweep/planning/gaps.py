@@ -72,8 +72,11 @@ class BypassTally:
             (exclude_flag, links, "send"),
             (writable_flag, paths, "write"),
         ):
-            chosen = list(dict.fromkeys(values))[:_ADVISED_MAX]
-            if flags := " ".join(f"{flag} {shlex.quote(value)}" for value in chosen):
+            distinct = list(dict.fromkeys(values))
+            flags = " ".join(f"{flag} {shlex.quote(value)}" for value in distinct)
+            if len(distinct) > _ADVISED_MAX:
+                flags = f"{flag} with a pattern for those {len(distinct):,} places"
+            if flags:
                 yield Remark(
                     Label.NEXT, f"or, if every attempt may really {verb} there, add {flags}"
                 )
@@ -104,7 +107,8 @@ def _escape_gap(bypass: Bypass) -> Reason:
         return Reason(
             BYPASSED,
             f"{sender} tried to change {bypass.callee} outside the test, which was refused",
-            "keep that file in {data}, or in the directory that HOME or TMPDIR names",
+            "this machine allows no throwaway layer, so keep that file in {data}, or in the "
+            "directory that HOME or TMPDIR names",
         )
     return Reason(
         BYPASSED,

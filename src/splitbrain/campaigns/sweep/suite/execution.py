@@ -13,7 +13,7 @@ from typing import Final
 from splitbrain.campaigns.sweep.execution import Display
 from splitbrain.campaigns.sweep.observing.exclusions import Exclusions
 from splitbrain.campaigns.sweep.parallel.copies import CopyCommand
-from splitbrain.campaigns.sweep.permissions import create_sweep_directory
+from splitbrain.campaigns.sweep.permissions import create_sweep_directory, permit_report
 from splitbrain.campaigns.sweep.planning.gaps import BypassTally
 from splitbrain.campaigns.sweep.states.variation import Dismissals
 from splitbrain.campaigns.sweep.suite.messages import Collection
@@ -32,7 +32,6 @@ from splitbrain.results.runs import write_bytes
 from splitbrain.results.suite_sweeps import SUITES, SuiteRecord, write_suite, write_suite_junit
 from splitbrain.results.text import plural, visible, with_verdict
 from splitbrain.results.verdict_layout import Entry, Form, Label, lay_out
-from splitbrain.substrates.sandbox import inside
 
 _PROGRESS_S: Final = 1.0
 _REPORT: Final = "report.txt"
@@ -157,7 +156,7 @@ def _store(
     )
     write_suite(directory, record)
     if request.junit:
-        inside.current().make_writable(request.junit)
+        permit_report(request.junit)
         write_suite_junit(request.junit, record, verdict.seconds)
     failures = [
         f"{failure.test}, after {failure.fault} at {failure.place}\n\n{failure.details}\n"

@@ -236,7 +236,7 @@ class SuiteRunner:
             trial.ending = self._await_teardown(process)
         events.outside()
         if events.refusals > earlier_refusals:  # that may be the cause of any result
-            trial.ending = Ending("unprepared", "the sandbox refused one of its calls")
+            trial.ending = Ending("unprepared", "a refusal by the sandbox")
         if not self._is_idle:
             self.end_session()
         self._executor.stop()
