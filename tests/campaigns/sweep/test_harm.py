@@ -249,6 +249,32 @@ def test_outside_files_are_reset_and_only_the_reports_arrive(
     assert coverage["files"]["client.py"]["functions"]["order"]["missing_lines"] == []
 
 
+ONCE = """
+import functools, pathlib
+
+@functools.cache
+def workspace():
+    path = pathlib.Path.home() / "workspace"
+    path.mkdir()
+    return path
+
+@pytest.fixture(autouse=True)
+def uses_workspace():
+    workspace()
+    yield
+    assert workspace().exists()
+"""
+
+
+def test_a_failure_that_the_reset_may_have_caused_is_no_finding(shop, tool, monkeypatch):
+    shop.prepare("")
+    monkeypatch.setenv("HOME", str(tool.directory))
+    done = shop.run_pytest("None", ONCE)
+    assert re.search(
+        "UNKNOWN: the test passed at first, .*/workspace had been undone", done.stdout
+    )
+
+
 def sweep_command(tool, machine, *flags):
     argv = [
         sys.executable,

@@ -468,7 +468,9 @@ class Sweeper:
         tried = self._tried
         bypasses = self._executor.bypasses
         self._executor.stop()
-        self._sandbox.layers.reset()
+        restored = self._sandbox.layers.reset()
+        if self._trials.first_calls is None and tried is not None and tried.result == "passed":
+            self._trials.first_changes = restored
         self._jobs.add_escapes({*bypasses, *self._executor.events.outside()})
         self._turn.close()
         ports = self._executor.events.take_fixed_ports()

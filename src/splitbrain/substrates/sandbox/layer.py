@@ -76,8 +76,12 @@ class Layers:
             self._copies[path] = copy
             self._baseline[path] = signatures.get(path)
 
-    def reset(self) -> None:
-        """Restore the baseline, except for what a running process uses."""
+    def reset(self) -> list[str]:
+        """Restore the baseline, except for what a running process uses.
+
+        Returns:
+            The paths that it has removed or whose contents it has restored, parents first.
+        """
         signatures = self._scan()
         paths = _differing(signatures, self._baseline)
         if paths:
@@ -89,6 +93,7 @@ class Layers:
             with contextlib.suppress(OSError):
                 _copy(self._original(path), path)
             self._baseline[path] = _signature(path)
+        return [path for path in paths if not _is_directory(path)]
 
     def _original(self, path: str) -> str:
         return self._copies.get(path, self._machine + path)

@@ -142,6 +142,15 @@ def leak_gap(calls: Sequence[Observed]) -> Reason:
     )
 
 
+def reset_gap(paths: Sequence[str]) -> Reason:
+    return Reason(
+        LEAKED_STATE,
+        f"the test passed at first, but failed without any fault once its changes to {_some(paths)} "
+        "had been undone",
+        "create such files in every attempt, or in a fixture with a wider scope",
+    )
+
+
 def unswept_gap(calls: Sequence[Observed]) -> Reason:
     return Reason(
         UNSWEPT,

@@ -17,7 +17,7 @@ that fault. It is retried a limited number of times.
 from __future__ import annotations
 
 import time
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from typing import Final, NamedTuple, TypeVar
 
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
@@ -80,6 +80,7 @@ class SweepTrials:
         disowns_attempts: whether the attempts so far have had a tracer that was just given up.
         tracer_failures: the attempts that a tracer has caused to fail.
         first_calls: compares the first attempt with later ones, once it has passed.
+        first_changes: the paths outside the test that were restored after that attempt.
         misses: the attempts whose fault should have found its call, but never did.
         unconfirmed: the failure that is being confirmed.
         undecided: the schedules that have been taken from the plan, and have no result yet.
@@ -115,6 +116,7 @@ class SweepTrials:
         self.disowns_attempts = False
         self.tracer_failures: list[Finished] = []
         self.first_calls: FirstCalls | None = None
+        self.first_changes: Sequence[str] = ()
         self.misses: list[Finished] = []
         self.undecided: set[AttemptSchedule] = set()
         self.unconfirmed: Finished | None = None
@@ -441,6 +443,8 @@ class SweepTrials:
                     findings.tracer_remarks.append(Remark(Label.WARNING, text))
                 if start:
                     yield from self._accept_failed_start(failure, start)
+                elif failure.schedule == NO_FAULTS and self.first_changes:
+                    findings.obstacle = gaps.reset_gap(self.first_changes)
                 else:
                     findings.failure = failure
                 return None
