@@ -100,12 +100,11 @@ def test_load_and_shared_state_do_not_change_the_verdict_of_parallel_attempts(pr
         "copy_crashes": "VALID: the test passed with 2 faults .*a copy was stopped",
         "copy_blocks_the_sweep": "VALID: the test passed with 4 faults .*could not run beside",
         "own_file": "VALID: .*2 at once",
-    }
-    require(project, expected, "-Werror", file="parallel.py")
-    expected = {
-        "fails_only_in_a_copy": r"VALID: .*attempt \d passed only when repeated alone",
         "shared_port": r"VALID: .*one at a time, because the copies would share the port \d+",
     }
+    require(project, expected, "-Werror", file="parallel.py")
+    # A neighbor that waits to run alone would keep out the copy for which this test waits.
+    expected = {"fails_only_in_a_copy": r"VALID: .*attempt \d passed only when repeated alone"}
     require(project, expected, "-n2", file="parallel.py")
     assert not [each for each in processes() if str(project) in working_directory(each.pid)]
 
