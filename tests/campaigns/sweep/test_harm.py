@@ -266,13 +266,29 @@ def uses_workspace():
 """
 
 
-def test_a_failure_that_the_reset_may_have_caused_is_no_finding(shop, tool, monkeypatch):
+KEPT_OPEN = """
+import functools, pathlib
+
+@functools.cache
+def index():
+    return (pathlib.Path.home() / "index").open("w+")
+"""
+
+
+@pytest.mark.parametrize(
+    ("statement", "preparation", "reason"),
+    [
+        ("None", ONCE, "the test passed at first, .*/workspace had been undone"),
+        ("index()", KEPT_OPEN, "the test keeps .*/index open"),
+    ],
+    ids=["once", "kept-open"],
+)
+def test_a_test_that_remembers_a_file_across_the_reset_is_unknown(
+    shop, tool, monkeypatch, statement, preparation, reason
+):
     shop.prepare("")
     monkeypatch.setenv("HOME", str(tool.directory))
-    done = shop.run_pytest("None", ONCE)
-    assert re.search(
-        "UNKNOWN: the test passed at first, .*/workspace had been undone", done.stdout
-    )
+    assert re.search(f"UNKNOWN: {reason}", shop.run_pytest(statement, preparation).stdout)
 
 
 def sweep_command(tool, machine, *flags):

@@ -175,15 +175,33 @@ import tempfile
 os.chdir(Path.home())
 sandbox.layers.keep()
 paths = [Path("open"), Path(tempfile.mkdtemp(), "private"), Path("server/data"), Path("closed")]
+with sandbox.layers.keeping():
+    database = open("database", "wb", buffering=0)
+database.write(b"row")
 os.mkdir("server")
 for path in paths:
     path.touch()
-kept = open("open")
-server = subprocess.Popen(["sleep", "600"], cwd="server")
+server = subprocess.Popen(["sleep", "600"], cwd="server", stdin=open("open"))
 sandbox.layers.reset()
-result = [path.exists() for path in paths]
+result = [*(path.exists() for path in paths), Path("database").read_text()]
 """
-    assert run(code, project, machine)[0] == [True, True, True, False]
+    assert run(code, project, machine)[0] == [True, True, True, False, "row"]
+
+
+@pytest.mark.parametrize("machine", MACHINES)
+def test_a_reset_includes_the_files_that_the_test_has_left_open(machine, project):
+    code = """
+os.chdir(Path.home())
+log = open("log", "ab", buffering=0)
+log.write(b"start ")
+sandbox.layers.keep()
+forgotten = open("forgotten", "w")
+log.write(b"first ")
+sandbox.layers.reset()
+log.write(b"second")
+result = [Path("forgotten").exists(), Path("log").read_text()]
+"""
+    assert run(code, project, machine)[0] == [False, "start second"]
 
 
 @pytest.mark.skipif(

@@ -33,6 +33,7 @@ from splitbrain.campaigns.sweep.parallel.cost import Estimate, Meter
 from splitbrain.campaigns.sweep.parallel.jobs import Job, Jobs, assign
 from splitbrain.campaigns.sweep.parallel.machine import Neighbors
 from splitbrain.campaigns.sweep.permissions import create_sweep_directory
+from splitbrain.campaigns.sweep.planning import gaps
 from splitbrain.campaigns.sweep.planning.failed_starts import FailedStartLead, faults_cause
 from splitbrain.campaigns.sweep.remarks import COUNTED, OMITTED, Reason, Remark
 from splitbrain.campaigns.sweep.searching.batch import AttemptBatch
@@ -468,9 +469,7 @@ class Sweeper:
         tried = self._tried
         bypasses = self._executor.bypasses
         self._executor.stop()
-        restored = self._sandbox.layers.reset()
-        if self._trials.first_calls is None and tried is not None and tried.result == "passed":
-            self._trials.first_changes = restored
+        self._reset_files(has_passed=tried is not None and tried.result == "passed")
         self._jobs.add_escapes({*bypasses, *self._executor.events.outside()})
         self._turn.close()
         ports = self._executor.events.take_fixed_ports()
@@ -480,6 +479,16 @@ class Sweeper:
                 self._meter.add(tried.attempt)
                 self._fixed_ports.append(ports)
         return tried
+
+    def _reset_files(self, *, has_passed: bool) -> None:
+        """After a fault, an exception's traceback may keep a file open that nobody uses."""
+        trials, layers = self._trials, self._sandbox.layers
+        is_recording = self._next is not None and self._next.purpose == "recording"
+        if is_recording and has_passed and not trials.findings.passed:
+            trials.findings.gaps += map(gaps.stale_file_gap, layers.stale_files())
+        restored = layers.reset()
+        if has_passed and trials.first_calls is None:
+            trials.first_changes = restored
 
     def _add_own_attempt(self, tried: Tried) -> None:
         self._tried = None

@@ -123,6 +123,8 @@ class Sandbox(Unconfined):
         for pid in request(self._description, "processes"):
             with contextlib.suppress(OSError):  # it may have exited
                 paths.add(os.readlink(f"/proc/{pid}/cwd"))
+                if pid == os.getpid():
+                    continue
                 for entry in os.scandir(f"/proc/{pid}/fd"):
                     with contextlib.suppress(OSError):
                         if not os.path.isdir(entry.path):

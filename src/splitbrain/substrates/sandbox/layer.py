@@ -10,6 +10,8 @@ This runs inside the sandbox, so even a mistake cannot reach a real file.
 from __future__ import annotations
 
 import contextlib
+import fcntl
+import gc
 import os
 import shutil
 import stat
@@ -30,7 +32,8 @@ class Layers:
         machine: the directory that has the machine's files.
         directory: a private one, for copies.
         exempt: the patterns of the paths that are never restored.
-        in_use: returns the files, sockets and working directories of the running processes.
+        in_use: returns the sockets and working directories of the running processes, and the files
+            that those other than this one have open.
     """
 
     def __init__(
@@ -50,19 +53,25 @@ class Layers:
         self._copies: dict[str, str] = {}
         """For each path that was kept, its copy, which is missing if the file was."""
         self._copy_count = 0
+        self._lasting: set[str] = set()
+        """The files that this process has opened for all attempts."""
+        self._replaced: set[str] = set()
+        """Those that it had open when the last reset replaced them."""
 
     def keep(self) -> None:
         """Add all changes so far to the baseline."""
         self._keep(self._scan(), self._baseline)
+        self._lasting.update(_own_files())
 
     @contextlib.contextmanager
     def keeping(self) -> Iterator[None]:
         """Add the changes during a block to the baseline, but not earlier ones."""
-        before = self._scan()
+        before, earlier_files = self._scan(), _own_files()
         try:
             yield
         finally:
             self._keep(self._scan(), before)
+            self._lasting.update(_own_files().keys() - earlier_files)
 
     def _keep(
         self, signatures: Mapping[str, _Signature], before: Mapping[str, _Signature]
@@ -77,30 +86,50 @@ class Layers:
             self._baseline[path] = signatures.get(path)
 
     def reset(self) -> list[str]:
-        """Restore the baseline, except for what a running process uses.
+        """Restore the baseline, except for what is meant to outlive an attempt.
+
+        The test's process may still have a file of the attempt open, as through an exception's
+        traceback. That file is replaced. A log is restored in place, so that it can still be written.
 
         Returns:
             The paths that it has removed or whose contents it has restored, parents first.
         """
         signatures = self._scan()
         paths = _differing(signatures, self._baseline)
-        if paths:
-            paths = self._without_used(paths)
+        if not paths:
+            return []
+        own_files = _own_files()
+        logs = {path for path, is_log in own_files.items() if is_log}
+        prefixes = tuple(self._lasting)  # SQLite opens its further files later
+        lasting = {path for path in own_files if path.startswith(prefixes)}
+        paths = self._without_used(paths, lasting - logs)
+        self._replaced = (own_files.keys() & paths) - logs
         for path in filter(signatures.get, reversed(paths)):
             with contextlib.suppress(OSError):  # a directory may have a file that is in use
-                self._remove_unless_original(path)
+                if path in logs:
+                    os.truncate(path, 0)
+                else:
+                    self._remove_unless_original(path)
         for path in paths:
             with contextlib.suppress(OSError):
                 _copy(self._original(path), path)
             self._baseline[path] = _signature(path)
         return [path for path in paths if not _is_directory(path)]
 
+    def stale_files(self) -> list[str]:
+        """Return the files that the last reset has replaced, whose old versions are still open."""
+        if not self._replaced:
+            return []
+        gc.collect()
+        own_files = _own_files()
+        return sorted(path for path in self._replaced if f"{path} (deleted)" in own_files)
+
     def _original(self, path: str) -> str:
         return self._copies.get(path, self._machine + path)
 
-    def _without_used(self, paths: list[str]) -> list[str]:
+    def _without_used(self, paths: list[str], own_files: Collection[str]) -> list[str]:
         """A server that a fixture has started keeps all of a new directory in which it runs."""
-        used = self._in_use()
+        used = {*self._in_use(), *own_files}
         homes = [path for path in used if os.path.isdir(path) and self._is_new(path)]
         return [path for path in paths if path not in used and not is_within(path, homes)]
 
@@ -142,6 +171,19 @@ class Layers:
             return True
         is_temporary = is_within(path, [tempfile.gettempdir()]) and self._is_new(path)
         return is_temporary and _signature(path) == (stat.S_IFDIR | stat.S_IRWXU,)
+
+
+def _own_files() -> dict[str, bool]:
+    """Return the files that this process has open, each with whether it appends to it."""
+    files: dict[str, bool] = {}
+    for number in os.listdir("/proc/self/fd"):
+        with contextlib.suppress(OSError):  # it may have been closed
+            link = f"/proc/self/fd/{number}"
+            if os.path.isfile(link):
+                path = os.readlink(link)
+                appends = bool(fcntl.fcntl(int(number), fcntl.F_GETFL) & os.O_APPEND)
+                files[path] = files.get(path, False) or appends
+    return files
 
 
 def _differing(now: Mapping[str, _Signature], before: Mapping[str, _Signature]) -> list[str]:

@@ -151,6 +151,14 @@ def reset_gap(paths: Sequence[str]) -> Reason:
     )
 
 
+def stale_file_gap(path: str) -> Reason:
+    return Reason(
+        LEAKED_STATE,
+        f"the test keeps {path} open, so it still sees what an earlier attempt wrote there",
+        "close that file at the end of the test",
+    )
+
+
 def unswept_gap(calls: Sequence[Observed]) -> Reason:
     return Reason(
         UNSWEPT,

@@ -307,7 +307,11 @@ class SuiteVerdict:
             form = Form.BOTH if position < _EXPLAINED_MAX else Form.FULL
             yield Entry(Label.WARNING, escape.text, form)
         if escapes:
-            yield Entry(Label.NEXT, "deselect those tests, or give them a mock")
+            yield Entry(
+                Label.NEXT,
+                "add a server that the tests use to --splitbrain-sweep, or else give them a mock or "
+                "deselect them",
+            )
         for remark in self.outside.advice(PYTEST_FLAGS.exclude, PYTEST_FLAGS.writable):
             yield Entry(remark.label, remark.text)
 
