@@ -91,7 +91,8 @@ async def measure(directory: Path) -> None:
         link = LinkSpec(name="program->files", port=0, files=str(directory / "socket"))
         await proxies.open([link], 0)
         await proxies.watch([link.name], proxies.release)
-        listener = socket.create_server(("127.0.0.1", 0), backlog=4096)  # it accepts nothing
+        with inside.own_work():  # it stands for the proxy, and accepts nothing
+            listener = socket.create_server(("127.0.0.1", 0), backlog=4096)
         _, port = resources.enter_context(listener).getsockname()
         files = {"address": link.files, "roots": {str(directory): ""}, "ignored": []}
         sandbox = inside.current()
