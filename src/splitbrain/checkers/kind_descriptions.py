@@ -836,7 +836,7 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
         "make the check assert that the action has taken effect exactly once",
     ),
     "leaked-state": UnknownReason(
-        "only the first attempt of a sweep made a write or passed, so state has leaked",
+        "state has leaked between the attempts of a sweep",
         "keep a program's files in `{data}`, and the test's objects in the test or its fixtures",
     ),
     "unswept": UnknownReason(
