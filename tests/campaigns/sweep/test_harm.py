@@ -267,7 +267,7 @@ def uses_workspace():
 
 
 KEPT_OPEN = """
-import functools, pathlib
+import functools, os, pathlib
 
 @functools.cache
 def index():
@@ -280,8 +280,13 @@ def index():
     [
         ("None", ONCE, "the test passed at first, .*/workspace had been undone"),
         ("index()", KEPT_OPEN, "the test keeps .*/index open"),
+        (
+            "os.write(index().fileno(), b'x')",
+            KEPT_OPEN + "index()",
+            "the test keeps .*/index open",
+        ),
     ],
-    ids=["once", "kept-open"],
+    ids=["once", "kept-open", "opened-at-import"],
 )
 def test_a_test_that_remembers_a_file_across_the_reset_is_unknown(
     shop, tool, monkeypatch, statement, preparation, reason

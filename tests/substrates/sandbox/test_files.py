@@ -174,7 +174,8 @@ def test_a_reset_spares_what_outlives_an_attempt(machine, project):
 import tempfile
 os.chdir(Path.home())
 sandbox.layers.keep()
-paths = [Path("open"), Path(tempfile.mkdtemp(), "private"), Path("server/data"), Path("closed")]
+private = Path(tempfile.mkdtemp())
+paths = [Path("open"), private, Path("server/data"), Path("closed"), private / "closed"]
 with sandbox.layers.keeping():
     database = open("database", "wb", buffering=0)
 database.write(b"row")
@@ -185,7 +186,7 @@ server = subprocess.Popen(["sleep", "600"], cwd="server", stdin=open("open"))
 sandbox.layers.reset()
 result = [*(path.exists() for path in paths), Path("database").read_text()]
 """
-    assert run(code, project, machine)[0] == [True, True, True, False, "row"]
+    assert run(code, project, machine)[0] == [True, True, True, False, False, "row"]
 
 
 @pytest.mark.parametrize("machine", MACHINES)

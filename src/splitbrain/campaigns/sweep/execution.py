@@ -69,6 +69,7 @@ from splitbrain.results.text import plural, visible
 from splitbrain.results.verdict_layout import Form, Label
 from splitbrain.runner.checking.evaluation import EXIT_CODES
 from splitbrain.substrates.sandbox import inside
+from splitbrain.substrates.sandbox.paths import is_within
 
 _PROGRESS_S: Final = 1.0
 
@@ -172,6 +173,7 @@ class Sweeper:
         self._traced_attempts = 0
         self._reported_growth = 0
         self._sandbox = inside.current()
+        self._leaking_files: list[str] = []
         self._fixed_ports: list[set[int]] = []
         """Those of each recording."""
         self._activity = "starting the servers"
@@ -313,7 +315,10 @@ class Sweeper:
                 remove_directory(self._unnumbered, ignore_errors=True)
             if self._trials.has_escape:
                 self._report_escapes()
-            if error is not None or findings.escapes:
+            elif self._leaking_files:
+                findings.obstacle = gaps.open_file_gap(self._leaking_files)
+                findings.gaps.append(findings.obstacle)
+            if error is not None or self._must_end:
                 self._search.end_early()
             if isinstance(error, KeyboardInterrupt):
                 findings.obstacle = Reason(
@@ -331,11 +336,16 @@ class Sweeper:
                 )
             self._conclude()
 
+    @property
+    def _must_end(self) -> bool:
+        """Whether the result of another attempt could not be trusted."""
+        return self._trials.has_escape or bool(self._leaking_files)
+
     def advance(self) -> bool:
         """Choose the next attempt for this process, and return False if there is none."""
         self._limit.check()
         tried = self._complete_attempt()
-        while not self._trials.has_escape:
+        while not self._must_end:
             if self._is_batch:
                 self._job = None  # while this process waits for the copies
                 self._job = self._jobs.take()
@@ -355,7 +365,7 @@ class Sweeper:
                 break
             self._jobs.begin(step)
             self._is_batch = True
-        if self._trials.has_escape:
+        if self._must_end:
             return False
         assert self._next is not None
         self._report_growth()
@@ -484,11 +494,13 @@ class Sweeper:
         """After a fault, an exception's traceback may keep a file open that nobody uses."""
         trials, layers = self._trials, self._sandbox.layers
         is_recording = self._next is not None and self._next.purpose == "recording"
-        if is_recording and has_passed and not trials.findings.passed:
-            trials.findings.gaps += map(gaps.stale_file_gap, layers.stale_files())
+        is_before_faults = is_recording and not trials.findings.passed
+        stale_files = layers.stale_files() if is_before_faults else []
         restored = layers.reset()
+        self._leaking_files += [*stale_files, *layers.shared_files]
         if has_passed and trials.first_calls is None:
-            trials.first_changes = restored
+            store = [os.path.realpath(self._store)]
+            trials.first_changes = [path for path in restored if not is_within(path, store)]
 
     def _add_own_attempt(self, tried: Tried) -> None:
         self._tried = None

@@ -22,6 +22,7 @@ from splitbrain.substrates.sandbox.paths import CACHES, is_within
 
 _Signature = tuple[int, ...] | None
 """Differs whenever a file has changed. It is None if the file is missing."""
+_OWN_PREFIX = "splitbrain-"
 
 
 class Layers:
@@ -57,6 +58,8 @@ class Layers:
         """The files that this process has opened for all attempts."""
         self._replaced: set[str] = set()
         """Those that it had open when the last reset replaced them."""
+        self.shared_files: list[str] = []
+        """The lasting files that an attempt has changed, and that the next one can read again."""
 
     def keep(self) -> None:
         """Add all changes so far to the baseline."""
@@ -99,9 +102,14 @@ class Layers:
         if not paths:
             return []
         own_files = _own_files()
-        logs = {path for path, is_log in own_files.items() if is_log}
+        logs = {path for path, flags in own_files.items() if flags & os.O_APPEND}
         prefixes = tuple(self._lasting)  # SQLite opens its further files later
         lasting = {path for path in own_files if path.startswith(prefixes)}
+        self.shared_files = [
+            path
+            for path in paths
+            if path in lasting - logs and _has_data(path, own_files[path])
+        ]
         paths = self._without_used(paths, lasting - logs)
         self._replaced = (own_files.keys() & paths) - logs
         for path in filter(signatures.get, reversed(paths)):
@@ -139,7 +147,7 @@ class Layers:
     def _remove_unless_original(self, path: str) -> None:
         if not _is_directory(path):
             os.unlink(path)
-        elif not _is_directory(self._original(path)):
+        elif not (_is_directory(self._original(path)) or self._is_private(path)):
             os.rmdir(path)
 
     def _scan(self) -> dict[str, _Signature]:
@@ -166,24 +174,32 @@ class Layers:
             self._scan_directory(path, f"{upper}/{name}", signatures)
 
     def _is_exempt(self, path: str) -> bool:
-        """Libraries create a private temporary directory once, and then keep using its name."""
         if CACHES.search(path) or is_within(path, self._exempt) or os.path.ismount(path):
             return True
+        return os.path.basename(path).startswith(_OWN_PREFIX) and self._is_private(path)
+
+    def _is_private(self, path: str) -> bool:
+        """Libraries create a private temporary directory once, and then keep using its name."""
         is_temporary = is_within(path, [tempfile.gettempdir()]) and self._is_new(path)
         return is_temporary and _signature(path) == (stat.S_IFDIR | stat.S_IRWXU,)
 
 
-def _own_files() -> dict[str, bool]:
-    """Return the files that this process has open, each with whether it appends to it."""
-    files: dict[str, bool] = {}
+def _own_files() -> dict[str, int]:
+    """Return the files that this process has open, with the flags of all their descriptors."""
+    files: dict[str, int] = {}
     for number in os.listdir("/proc/self/fd"):
         with contextlib.suppress(OSError):  # it may have been closed
             link = f"/proc/self/fd/{number}"
             if os.path.isfile(link):
                 path = os.readlink(link)
-                appends = bool(fcntl.fcntl(int(number), fcntl.F_GETFL) & os.O_APPEND)
-                files[path] = files.get(path, False) or appends
+                files[path] = files.get(path, 0) | fcntl.fcntl(int(number), fcntl.F_GETFL)
     return files
+
+
+def _has_data(path: str, flags: int) -> bool:
+    """Even a reader of SQLite changes the index of its write-ahead log, and creates an empty log."""
+    is_readable = flags & os.O_ACCMODE != os.O_WRONLY
+    return is_readable and not path.endswith("-shm") and os.path.getsize(path) > 0
 
 
 def _differing(now: Mapping[str, _Signature], before: Mapping[str, _Signature]) -> list[str]:

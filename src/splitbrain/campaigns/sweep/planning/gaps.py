@@ -151,11 +151,11 @@ def reset_gap(paths: Sequence[str]) -> Reason:
     )
 
 
-def stale_file_gap(path: str) -> Reason:
+def open_file_gap(paths: Sequence[str]) -> Reason:
     return Reason(
         LEAKED_STATE,
-        f"the test keeps {path} open, so it still sees what an earlier attempt wrote there",
-        "close that file at the end of the test",
+        f"the test keeps {_some(paths)} open, so it would see what an earlier attempt wrote there",
+        "open such files in the test or in one of its own fixtures, and close them at its end",
     )
 
 
