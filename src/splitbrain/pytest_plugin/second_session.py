@@ -144,11 +144,10 @@ class OneTest:
     def pytest_cmdline_main(self, config: pytest.Config) -> Generator[None, Any, Any]:
         override_options(config, may_debug=self.may_debug)
         config.args = [self._test["file"]]
-        with temporary_directory() as scratch:
+        # The sandbox resets the files in any temporary directory but splitbrain's own.
+        with temporary_directory() as scratch, temporary_directory("pytest-") as parent:
             self.log_file = Path(scratch, "pytest.log")
-            vars(config.option).update(
-                basetemp=f"{scratch}/pytest", log_file=str(self.log_file)
-            )
+            vars(config.option).update(basetemp=f"{parent}/pytest", log_file=str(self.log_file))
             return (yield)
 
     @pytest.hookimpl(wrapper=True, tryfirst=True)

@@ -213,12 +213,15 @@ LEAK = """
 import logging, os, pathlib, tempfile
 
 @pytest.fixture(scope="session", autouse=True)
-def settings(request):
+def settings(request, tmp_path_factory):
+    global DATABASE
+    DATABASE = tmp_path_factory.mktemp("data") / "database"
     request.config.cache.mkdir("downloads")
     (pathlib.Path.home() / "settings").touch()
 
 def leak():
     logging.warning("it acts")
+    DATABASE.touch(exist_ok=False)
     assert (pathlib.Path.home() / "settings").exists()
     (pathlib.Path.home() / "index").touch(exist_ok=False)
 """

@@ -189,6 +189,17 @@ result = [*(path.exists() for path in paths), Path("database").read_text()]
     assert run(code, project, machine)[0] == [True, True, True, False, False, "row"]
 
 
+@requires_namespaces
+def test_a_reset_removes_directories_from_shared_memory_but_no_segments(project):
+    code = """
+os.makedirs("/dev/shm/cache/below")
+Path("/dev/shm/segment").touch()
+sandbox.layers.reset()
+result = os.listdir("/dev/shm")
+"""
+    assert run(code, project)[0] == ["segment"]
+
+
 @pytest.mark.parametrize("machine", MACHINES)
 def test_a_reset_includes_the_files_that_the_test_has_left_open(machine, project):
     code = """

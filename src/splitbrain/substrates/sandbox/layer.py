@@ -18,11 +18,12 @@ import stat
 import tempfile
 from collections.abc import Callable, Collection, Iterator, Mapping
 
-from splitbrain.substrates.sandbox.paths import CACHES, is_within
+from splitbrain.substrates.sandbox.paths import CACHES, SHARED_MEMORY, is_within
 
 _Signature = tuple[int, ...] | None
 """Differs whenever a file has changed. It is None if the file is missing."""
 _OWN_PREFIX = "splitbrain-"
+_MISSING = "/nonexistent/missing"
 
 
 class Layers:
@@ -133,7 +134,11 @@ class Layers:
         return sorted(path for path in self._replaced if f"{path} (deleted)" in own_files)
 
     def _original(self, path: str) -> str:
-        return self._copies.get(path, self._machine + path)
+        return self._copies.get(path, self._on_machine(path))
+
+    def _on_machine(self, path: str) -> str:
+        """The sandbox's own shared memory does not cover that of the machine."""
+        return _MISSING if is_within(path, [SHARED_MEMORY]) else self._machine + path
 
     def _without_used(self, paths: list[str], own_files: Collection[str]) -> list[str]:
         """A server that a fixture has started keeps all of a new directory in which it runs."""
@@ -142,7 +147,7 @@ class Layers:
         return [path for path in paths if path not in used and not is_within(path, homes)]
 
     def _is_new(self, path: str) -> bool:
-        return path not in self._layers and not os.path.lexists(self._machine + path)
+        return path not in self._layers and not os.path.lexists(self._on_machine(path))
 
     def _remove_unless_original(self, path: str) -> None:
         if not _is_directory(path):
@@ -163,7 +168,7 @@ class Layers:
         """Below anything but a directory, even a link to one, the machine's files are missing."""
         signature = signatures.get(directory, (stat.S_IFDIR,))
         exists = signature is not None and stat.S_ISDIR(signature[0])
-        names = _names(self._machine + directory)
+        names = _names(self._on_machine(directory))
         if exists:
             names = _names(upper) | (names ^ _names(directory))
         for name in names:
@@ -176,6 +181,8 @@ class Layers:
     def _is_exempt(self, path: str) -> bool:
         if CACHES.search(path) or is_within(path, self._exempt) or os.path.ismount(path):
             return True
+        if os.path.dirname(path) == SHARED_MEMORY and not _is_directory(path):
+            return True  # a server may use a segment without having it open
         return os.path.basename(path).startswith(_OWN_PREFIX) and self._is_private(path)
 
     def _is_private(self, path: str) -> bool:

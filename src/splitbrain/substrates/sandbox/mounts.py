@@ -18,13 +18,13 @@ import struct
 from collections.abc import Collection, Iterable
 from typing import Final
 
+from splitbrain.substrates.sandbox.paths import SHARED_MEMORY
 from splitbrain.substrates.sandbox.seccomp import call, numbers
 
 _NEW_MOUNTS, _NEW_IPC = 0x2_0000, 0x800_0000
 _BIND, _RECURSIVE, _PRIVATE, _SLAVE, _DETACH = 0x1000, 0x4000, 0x4_0000, 0x8_0000, 2
 _MOUNT_SETATTR, _AT_CURRENT, _AT_RECURSIVE, _READ_ONLY = 442, -100, 0x8000, 1
 _KERNEL: Final = ("/proc", "/sys", "/dev")
-_SHARED_MEMORY: Final = "/dev/shm"  # noqa: S108
 _SEARCH_DEPTH: Final = 3
 """How far down the search for an ordinary user's directories goes, as to ``/var/lib/NAME``."""
 _REMOTE: Final = ("autofs", "nfs", "cifs", "smb", "fuse", "9p", "ceph", "afs", "lustre")
@@ -104,8 +104,9 @@ class _Root:
         for path in _KERNEL:
             self._bind(path, is_read_only=path == "/dev")
         self._bind("/proc/sys", is_read_only=True)
-        if os.path.isdir(_SHARED_MEMORY):
-            call("mount", "tmpfs", self.path + _SHARED_MEMORY, "tmpfs", 0, None)
+        if os.path.isdir(SHARED_MEMORY):
+            call("mount", "tmpfs", self.path + SHARED_MEMORY, "tmpfs", 0, None)
+            self.layers[SHARED_MEMORY] = SHARED_MEMORY
         call("mount", directory, self.path + directory, None, _BIND, None)
         call("mount", None, self.path + directory, None, _PRIVATE, None)
 

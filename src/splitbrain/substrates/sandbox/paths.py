@@ -62,7 +62,7 @@ _NO_FOLLOW, _FOLLOW, _CURRENT_DIRECTORY = 0x100, 0x400, -100 & 0xFFFFFFFF
 _PATH_BYTES_MAX, _LINKS_MAX = 4096, 40
 _DESCRIPTOR: Final = re.compile(r"/proc/\d+/fd/\d+")
 _KERNEL: Final = re.compile(r"/proc/\d+/|/sys/fs/cgroup/")
-_SHARED_MEMORY: Final = "/dev/shm"  # noqa: S108
+SHARED_MEMORY: Final = "/dev/shm"  # noqa: S108
 CACHES: Final = re.compile(r"/(__pycache__|\.pytest_cache|pytest-cache-files-|hsperfdata_)")
 """Python, pytest and Java work without these, and never read a stale one."""
 
@@ -191,7 +191,7 @@ class Paths:
         exists = os.path.lexists(seen)
         if not exists and not (may_create and os.path.isdir(os.path.dirname(seen))):
             return errno.ENOENT
-        if not exists and os.path.dirname(path) == _SHARED_MEMORY:
+        if not exists and os.path.dirname(path) == SHARED_MEMORY:
             self.shared_memory.add(path)
             return None
         changed = os.path.dirname(seen) if is_entry or not exists else seen
