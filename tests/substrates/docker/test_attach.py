@@ -241,6 +241,7 @@ def test_skewed_clocks_are_restored_however_the_run_ends(
     elif ending == "splitbrain":
         child.kill()
         wait_for(lambda: not tracer_and_vdso()[0], "the agent to release the container")
+        watcher_report(store)  # it may have stopped the agent, and then finishes its work
     else:
         child.send_signal(signal.SIGSTOP)
         os.kill(tracer_and_vdso()[0], signal.SIGKILL)

@@ -10,7 +10,6 @@ This runs inside the sandbox, so even a mistake cannot reach a real file.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import gc
 import os
 import shutil
@@ -193,6 +192,8 @@ class Layers:
 
 def _own_files() -> dict[str, int]:
     """Return the files that this process has open, with the flags of all their descriptors."""
+    import fcntl  # the pytest plugin imports this module on Windows, which has no fcntl
+
     files: dict[str, int] = {}
     for number in os.listdir("/proc/self/fd"):
         with contextlib.suppress(OSError):  # it may have been closed
