@@ -80,6 +80,7 @@ def _servers_and_directory(config: pytest.Config) -> tuple[str, Path]:
 
 
 def _launch(config: pytest.Config, store: Path) -> int:
+    from splitbrain.campaigns.sweep.observing.exclusions import Exclusions
     from splitbrain.campaigns.sweep.replay import split_configuration
     from splitbrain.pytest_plugin.sandbox import permissions_for
     from splitbrain.pytest_plugin.second_session import arguments_of, session_argv
@@ -100,6 +101,12 @@ def _launch(config: pytest.Config, store: Path) -> int:
             "--splitbrain-sweep needs the sandbox, which leads the tests to its servers instead of "
             "yours. Remove --splitbrain-no-sandbox"
         )
+    for pattern in options.splitbrain_exclude or ():
+        if not Exclusions([pattern]).links():
+            raise RequestError(
+                f"--splitbrain-sweep cannot exclude single calls, such as {pattern!r}. Pass a link to "
+                "an outside address, as in 'client->10.0.0.7:443'"
+            )
     servers, servers_directory = _servers_and_directory(config)
     configuration, _ = split_configuration(arguments_of(config))
     is_below = store.is_relative_to(config.invocation_params.dir)

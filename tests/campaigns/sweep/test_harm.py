@@ -366,3 +366,11 @@ def test_a_sweep_without_the_tracer_still_finds_a_bug(shop):
 def test_a_sweep_without_the_tracer_keeps_its_sandbox(shop, habits):
     shop.prepare(habits)
     assert (shop.sweep()["reason"], shop.charges) == ("bypassed", 0)
+
+
+def test_a_sweep_of_existing_tests_rejects_the_exclusion_of_a_single_call(tool):
+    done = tool.call(
+        "pytest", "--splitbrain-sweep=redis", "--splitbrain-exclude=client->redis GET *"
+    )
+    assert done.returncode == 2
+    assert "cannot exclude single calls" in done.stderr

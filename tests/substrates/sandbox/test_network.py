@@ -157,3 +157,13 @@ result.append(outcome(connect))
 """
     assert run(code, tmp_path, has_containers=True)[0] == ["ok", "ECONNREFUSED"]
     assert run(code, tmp_path)[0] == ["ECONNREFUSED"] * 2
+
+
+def test_an_allowed_socket_is_reachable_if_it_was_bound_to_a_relative_path(
+    tmp_path, monkeypatch
+):
+    monkeypatch.chdir(tmp_path)
+    code = "result = outcome(lambda: socket.socket(socket.AF_UNIX).connect('server'))"
+    with socket.create_server("server", family=socket.AF_UNIX):
+        result, _ = run(code, tmp_path, links=[f"client->{tmp_path}/server"])
+    assert result == "ok"

@@ -491,7 +491,7 @@ class Sweeper:
         return tried
 
     def _reset_files(self, *, has_passed: bool) -> None:
-        """After a fault, an exception's traceback may keep a file open that nobody uses."""
+        """Stale files count only before any fault, whose exception may keep an unused one open."""
         trials, layers = self._trials, self._sandbox.layers
         is_recording = self._next is not None and self._next.purpose == "recording"
         is_before_faults = is_recording and not trials.findings.passed

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import glob
 import json
 import os
 import signal
@@ -12,6 +13,7 @@ import socket
 import struct
 from collections.abc import Mapping, Sequence
 from fnmatch import fnmatchcase
+from pathlib import Path
 from typing import Final, NoReturn
 
 from splitbrain.substrates.sandbox import messages, mounts, network, paths, seccomp
@@ -102,7 +104,13 @@ def _exposed(
     real = f"/proc/self/fd/{machine}"
     exposed = [path for path in permissions.writable if os.path.isdir(real + path)]
     callees = [link.partition("->")[2] for link in permissions.links]
-    for name in set(listeners.unix_paths()):
+    names = set(listeners.unix_paths())
+    for (
+        callee
+    ) in callees:  # the kernel lists a socket under the relative name that it was bound to
+        if os.path.isabs(callee):
+            names.update(name for name in glob.glob(callee) if Path(name).is_socket())
+    for name in names:
         path = os.path.realpath(name)
         is_allowed = permissions.has_containers or path.startswith(tuple(system_sockets))
         is_allowed |= any(fnmatchcase(path, callee) for callee in callees)

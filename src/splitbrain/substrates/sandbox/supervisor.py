@@ -137,7 +137,9 @@ class _Supervisor:
         if not numbers:
             self._is_abandoned = True
             self._selector.unregister(self._launcher)
-        for number in numbers if self._code is None else ():
+        if self._code is not None:
+            return
+        for number in numbers:
             send = os.killpg if number == signal.SIGINT else os.kill
             with contextlib.suppress(ProcessLookupError):
                 send(self._description.pid, number)

@@ -1,6 +1,6 @@
 """A parallel copy: another process that runs the same test on another instance of the application.
 
-The sweep starts the process in a sandbox of its own, with one end of a socket pair. It sends a
+The sweep starts the process in a separate sandbox, with one end of a socket pair. It sends a
 ``CopySetup``, and then one ``Assignment`` at a time. The copy answers each with a ``CopyReply``, or
 with a text if it cannot continue. It cleans up and exits when the socket is closed.
 """

@@ -155,7 +155,7 @@ def open_file_gap(paths: Sequence[str]) -> Reason:
     return Reason(
         LEAKED_STATE,
         f"the test keeps {_some(paths)} open, so it would see what an earlier attempt wrote there",
-        "open such files in the test or in one of its own fixtures, and close them at its end",
+        "open such files in the test or in a function-scoped fixture, and close them afterwards",
     )
 
 
