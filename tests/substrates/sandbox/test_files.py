@@ -91,6 +91,29 @@ def test_a_project_that_no_layer_can_cover_is_treated_as_without_namespaces(proj
     assert events == [("unwritable", "client", str(project / "notes"))]
 
 
+@requires_namespaces
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file to another group")
+def test_a_change_that_an_ordinary_users_layer_cannot_take_is_a_refusal(project):
+    os.chown(project / "tree/below/b", -1, 12345)
+    for name in ("old", "replaced"):
+        (project / "home" / name).mkdir()
+    code = """
+os.rmdir("home/replaced")
+os.mkdir("home/replaced")
+os.rename("home/replaced", "home/new")
+assert not sandbox.events()
+result = [
+    outcome(lambda: open("tree/below/b", "a")),
+    outcome(lambda: os.rename("home/old", "home/renamed")),
+]
+"""
+    result, events = run(code, project, "ordinary-user")
+    assert result == ["EOVERFLOW", "EXDEV"]
+    assert events == [
+        ("unwritable", "client", str(project / name)) for name in ("tree/below", "home")
+    ]
+
+
 def test_without_namespaces_a_change_that_fails_anyway_is_no_refusal(project):
     code = """
 import tempfile

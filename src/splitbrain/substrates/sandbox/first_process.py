@@ -43,6 +43,7 @@ def become(
 ) -> NoReturn:
     """Send the supervisor either the text of an error, or a ``Description`` with the listener."""
     permissions = Permissions(*request.permissions)
+    is_root = os.geteuid() == 0
     try:
         os.setsid()  # the launcher forwards the terminal's signals
         os.chdir(request.directory)
@@ -63,7 +64,8 @@ def become(
         environment[PRIVATE_DIRECTORY] = directory
         environment.pop(messages.CALLER, None)
         seccomp.call("prctl", _PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-        calls = network.CALLS if has_mounts else (*network.CALLS, *paths.CALLS)
+        takes_every_change = has_mounts and is_root
+        calls = network.CALLS if takes_every_change else (*network.CALLS, *paths.CALLS)
         seccomp.hold_for(supervisor, calls, json.dumps(description).encode() + b"\n")
         _execute(request, descriptors, environment, permissions)
     except Exception as error:  # noqa: BLE001 - this process must not return to the supervisor's code

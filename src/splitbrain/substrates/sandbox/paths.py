@@ -1,4 +1,4 @@
-"""Decides about each held call that changes a file, where no throwaway layer protects the files.
+"""Decides about each held call that changes a file, unless root's layers can take every change.
 
 Landlock could enforce the same rule. But it cannot name the refused path, allows ``chmod``, and
 cannot make a report writable once pytest has read its options.
@@ -116,17 +116,22 @@ class Paths:
     """The decisions for one sandbox.
 
     Args:
+        layers: the directories in which writes are harmless.
         on_refusal: called with the thread and the path.
 
     Attributes:
         writable: the patterns for ``is_within``.
-        layers: the directories in which writes are harmless.
         shared_memory: the files that the sandbox has created in ``/dev/shm``.
     """
 
-    def __init__(self, writable: list[str], on_refusal: Callable[[int, str], None]) -> None:
+    def __init__(
+        self,
+        writable: list[str],
+        layers: Collection[str],
+        on_refusal: Callable[[int, str], None],
+    ) -> None:
         self.writable = writable
-        self.layers: Collection[str] = ()
+        self._layers = layers
         self.shared_memory: set[str] = set()
         self._on_refusal = on_refusal
 
@@ -138,11 +143,10 @@ class Paths:
         if name in _MODIFYING:
             return self._change(thread, _path_of(call, _MODIFYING[name]))
         if name in _REMOVING:
-            error = self._change(thread, _path_of(call, _REMOVING[name]), is_entry=True)
-            if error is None and name in _REPLACING:
-                path = _path_of(call, _REPLACING[name])
-                return self._change(thread, path, is_entry=True, may_create=True)
-            return error
+            path = _path_of(call, _REMOVING[name])
+            if name in _REPLACING:
+                return self._rename(thread, path, _path_of(call, _REPLACING[name]))
+            return self._change(thread, path, is_entry=True)
         if name in ("link", "linkat"):
             source = _path_of(call, _FIRST if name == "link" else _AT)
             if not self._is_writable(source):  # a second name would make it writable
@@ -174,12 +178,16 @@ class Paths:
                 return None
         return self._change(call.thread, path, may_create=bool(flags & os.O_CREAT))
 
+    def _rename(self, thread: int, source: str, target: str) -> int | None:
+        error = self._change(thread, source, is_entry=True)
+        return error or self._change(thread, target, is_entry=True, may_create=True)
+
     def _is_writable(self, path: str) -> bool:
         if path in self.shared_memory or _KERNEL.match(path):
             return True
         if not path.startswith("/"):  # such as a pipe
             return True
-        return is_within(path, self.writable) or is_within(path, self.layers)
+        return is_within(path, self.writable) or is_within(path, self._layers)
 
     def _change(
         self, thread: int, path: str, *, is_entry: bool = False, may_create: bool = False
@@ -199,6 +207,55 @@ class Paths:
         if is_possible and not CACHES.search(path):
             self._on_refusal(thread, path)
         return errno.EACCES
+
+
+class OverlaidPaths(Paths):
+    """The decisions where an ordinary user's layers protect the files.
+
+    The kernel executes every call. But such a layer cannot take a file of another user or group, or
+    the new name of an old directory, and some directories have no layer. The application does not
+    expect those errors, so they count as refusals. Each names the directory that would have to be
+    writable.
+    """
+
+    def _is_writable(self, path: str) -> bool:
+        return True
+
+    def _change(
+        self, thread: int, path: str, *, is_entry: bool = False, may_create: bool = False
+    ) -> int | None:
+        if is_entry or not os.path.lexists(f"/proc/{thread}/root{path}"):
+            changed = os.path.dirname(path)
+        else:
+            changed = path
+        should_succeed = self._is_the_users(changed) and not CACHES.search(path)
+        if should_succeed and not _copy_to_layer(f"/proc/{thread}/root{changed}"):
+            self._on_refusal(thread, os.path.dirname(path))
+        return None
+
+    def _rename(self, thread: int, source: str, target: str) -> int | None:
+        seen = f"/proc/{thread}/root{source}"
+        if self._is_the_users(source) and os.path.isdir(source) and _copy_to_layer(seen):
+            status = os.lstat(seen)
+            is_merged = stat.S_ISDIR(status.st_mode) and status.st_nlink == 1
+            if is_merged:  # with the real directory, unlike one that has replaced it
+                self._on_refusal(thread, os.path.dirname(source))
+        return super()._rename(thread, source, target)
+
+    def _is_the_users(self, path: str) -> bool:
+        """Whether this is a real file that the user could change without the sandbox."""
+        if path.startswith(("/proc/", "/sys/", "/dev/")) or is_within(path, self.writable):
+            return False
+        return os.access(path, os.W_OK) and (os.path.isfile(path) or os.path.isdir(path))
+
+
+def _copy_to_layer(path: str) -> bool:
+    """Make the kernel do what precedes any change, and return whether a layer allows that."""
+    try:
+        os.chown(path, -1, -1, follow_symlinks=False)
+    except OSError as error:
+        return error.errno not in (errno.EROFS, errno.EOVERFLOW)
+    return True
 
 
 def _path_of(call: HeldCall, name: _Name) -> str:

@@ -41,7 +41,7 @@ from splitbrain.substrates.sandbox.messages import (
     Permissions,
     Request,
 )
-from splitbrain.substrates.sandbox.paths import Paths, is_within
+from splitbrain.substrates.sandbox.paths import OverlaidPaths, Paths, is_within
 from splitbrain.substrates.sandbox.resumption import status_of
 from splitbrain.substrates.sandbox.tracer import RESTART, Tracer
 from splitbrain.substrates.tools import procfs
@@ -57,6 +57,7 @@ class _Supervisor:
 
     _description: Description
     _listener: int
+    _paths: Paths
 
     def __init__(self, launcher: socket.socket, request: Request, directory: str) -> None:
         self._launcher = launcher
@@ -68,7 +69,6 @@ class _Supervisor:
         self._network = network.Network(
             self._permissions, request.system_sockets, self, self._selector
         )
-        self._paths = Paths([directory, *self._permissions.writable], self._refuse_change)
         self._events: dict[Event, None] = {}
         self._identities: dict[int, tuple[str, str]] = {}
         """That of the thread whose call is being decided."""
@@ -118,7 +118,9 @@ class _Supervisor:
             os.waitpid(pid, 0)
             return str(message)
         self._description = Description(*message)
-        self._paths.layers = self._description.layers
+        policy = OverlaidPaths if has_mounts else Paths
+        writable = [self._directory, *self._permissions.writable]
+        self._paths = policy(writable, self._description.layers, self._refuse_change)
         (self._listener,) = listeners
         os.set_inheritable(self._listener, False)
         return ""
@@ -216,7 +218,7 @@ class _Supervisor:
         )
 
     def decide_creation(self, thread: int, path: str) -> int | None:
-        return None if self._description.has_mounts else self._paths.create(thread, path)
+        return self._paths.create(thread, path)
 
     def _refuse_change(self, thread: int, path: str) -> None:
         caller, program = self.identify(thread)

@@ -107,8 +107,8 @@ def _escape_gap(bypass: Bypass) -> Reason:
         return Reason(
             BYPASSED,
             f"{sender} tried to change {bypass.callee} outside the test, which was refused",
-            "this machine allows no throwaway layer, so keep that file in {data}, or in the "
-            "directory that HOME or TMPDIR names",
+            "no throwaway layer can take that change here, so keep the file in {data}, or create "
+            "it in the directory that HOME or TMPDIR names",
         )
     return Reason(
         BYPASSED,
