@@ -43,7 +43,9 @@ SETUPS = {
     "postgres": f"psql {{db}} -c '{TABLE}'",
     "mysql": f"{MYSQL} 'CREATE DATABASE shop; USE shop; {TABLE}'",
 }
+SETUPS["oracle-mysql"] = SETUPS["mysql"]
 PROGRAMS = {
+    "oracle-mysql": "mysqld",
     "postgres": "psql",
     "mysql": "mariadbd",
     "redis": "redis-server",
@@ -173,7 +175,7 @@ def test_an_application_must_work_after_a_data_loss(tmp_path, design, system, ex
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("system", ["postgres", "mysql", "redis"])
+@pytest.mark.parametrize("system", ["postgres", "mysql", "oracle-mysql", "redis"])
 @pytest.mark.parametrize(
     ("design", "expected"),
     [

@@ -24,6 +24,17 @@ from splitbrain.systems.common.failover import (
 TICK_S = 0.5
 
 
+def test_without_failovers_a_restarted_primary_resumes_its_role() -> None:
+    group = Group(nodes=("n1", "n2"), fails_over=False)
+    lead, _ = begin(group, 0.0)
+    standby = ServerStatus(copy=1, standby=True, end=5)
+    lead, steps = decide(group, lead, {"n2": standby}, 1000.0)
+    assert steps == {"n2": Follow("n1")}
+    restarted = ServerStatus(copy=0, standby=True, end=5)
+    lead, steps = decide(group, lead, {"n1": restarted, "n2": standby}, 1001.0)
+    assert (lead.leader, steps) == ("n1", {"n1": Promote()})
+
+
 class Server:
     """A modeled server, and its pending orders."""
 

@@ -46,11 +46,15 @@ class Group(msgspec.Struct, frozen=True, kw_only=True):
     >>> group = Group(nodes=("n1", "n2", "n3", "n4", "n5"))
     >>> group.standbys_needed, group.read_quorum
     (2, 3)
+
+    Attributes:
+        fails_over: whether a lost primary is replaced. Otherwise it resumes its role when it returns.
     """
 
     nodes: tuple[str, ...]
     synchronous: bool = True
     patience_s: float = 1.0
+    fails_over: bool = True
 
     @property
     def standbys_needed(self) -> int:
@@ -187,6 +191,10 @@ def decide(
     leader = valid_statuses.get(lead.leader)
     if leader is not None and leader.standby:  # it restarted, or is not promoted yet
         leader = None
+    if not group.fails_over:
+        if lead.leader in standbys:
+            return lead, {lead.leader: Promote()}
+        return _follow_leader(lead, leader, standbys)
     if leader is not None:
         lead = _extend_deadline(group, lead, leader, standbys, now_s)
     if now_s < lead.until_s or len(standbys) < group.read_quorum:

@@ -8,6 +8,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from typing import Final
 
+import msgspec
+
 from splitbrain import Definite, Undetermined
 from splitbrain.systems.common.failover import (
     Follow,
@@ -105,6 +107,9 @@ class Controller:
         """Whether all standbys stream from the primary."""
         status = self._members[self.leader].status
         return self.leads() and status is not None and status.standbys == len(self._members) - 1
+
+    def keep_primary(self) -> None:
+        self._group = msgspec.structs.replace(self._group, fails_over=False)
 
     async def start(self, *, wait: bool = True) -> None:
         """Issue the initial orders, and start monitoring.

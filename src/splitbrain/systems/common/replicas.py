@@ -11,6 +11,9 @@ class LaggingReplicas(ABC):
     def holding_replication(self, replica: str) -> AbstractAsyncContextManager[None]:
         """Keep a replica from applying changes. It still receives them, and serves reads."""
 
+    def keep_primary(self) -> None:  # noqa: B027  # optional
+        """Perform no more failovers, so that the primary is the same after all nodes restart."""
+
     @abstractmethod
     async def is_following(self, replica: str) -> bool:
         """Whether it is connected to its primary, and receives the changes."""

@@ -43,6 +43,9 @@ class Replication:
     async def switch_over(self, to: str) -> None:
         raise NotImplementedError
 
+    def keep_primary(self) -> None:
+        """See ``LaggingReplicas``."""
+
     async def close(self) -> None:
         """Stop supervising the servers."""
 
@@ -97,6 +100,9 @@ class ReplicatedServers(SqlDeployment):
 
     async def leaders(self) -> Sequence[str]:
         return await self.replication.leaders()
+
+    def keep_primary(self) -> None:
+        self.replication.keep_primary()
 
     async def table_node(self) -> str:
         return next(iter(await self.leaders()), self.spec.nodes[0])

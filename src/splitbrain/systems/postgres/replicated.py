@@ -191,6 +191,9 @@ class Standbys(Replication):
     async def leaders(self) -> Sequence[str]:
         return [self._members.leader] if self._members.leads() else []
 
+    def keep_primary(self) -> None:
+        self._members.keep_primary()
+
     async def switch_over(self, to: str) -> None:
         await self._members.switch_over(to)
 

@@ -29,6 +29,7 @@ from splitbrain.env.threads import call_plugin
 from splitbrain.errors import Definite, HostError, Undetermined, Unsupported
 from splitbrain.substrates.real.testbed import gather_all
 from splitbrain.systems.cluster import DeployedCluster
+from splitbrain.systems.common.replicas import LaggingReplicas
 from splitbrain.systems.common.saved_states import SavedStates
 from splitbrain.systems.common.sessions import closing
 
@@ -66,6 +67,8 @@ async def save_data(running: RunningSystem, testbed: Testbed) -> Callable[[], Aw
     has_real_nodes = provides(testbed, HasRunFiles)
     if run is None or not has_real_nodes:
         raise Unsupported("cannot save the data of simulated nodes. Use --on local")
+    if isinstance(deployment, LaggingReplicas):
+        deployment.keep_primary()  # the programs know its address
     service = _Service(running, testbed, RunOptions.of(specs[0]).ready_seconds)
     with service.explaining("save"):
         await service.select_probes()

@@ -36,6 +36,12 @@ _CONFIGURE: Final = (
 _SESSIONS: Final = (
     "SELECT id FROM information_schema.processlist WHERE user = %s AND id <> CONNECTION_ID()"
 )
+_ERASURES: Final = """SELECT CONCAT('DROP DATABASE `', REPLACE(schema_name, '`', '``'), '`')
+    FROM information_schema.schemata
+    WHERE schema_name NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys')
+    UNION ALL SELECT CONCAT('DROP USER ', QUOTE(user), '@', QUOTE(host)) FROM mysql.user
+    WHERE user NOT IN ('root', %s) AND LEFT(user, 6) <> 'mysql.'"""
+"""Lists the statements that remove what replicating the primary's whole log creates again."""
 _BARRIER: Final = "DROP DATABASE IF EXISTS splitbrain_barrier"
 """A write without any effect. It fails on a read-only server, and waits for replicas like a commit."""
 
@@ -90,6 +96,9 @@ class Replicas(Replication):
             members[node] = _Member(node, own, sources, members, semi_synchronous)
         self._members = members
         self._controller = Controller(group, members)
+
+    def keep_primary(self) -> None:
+        self._controller.keep_primary()
 
     async def switch_over(self, to: str) -> None:
         await self._controller.switch_over(to)
@@ -237,13 +246,13 @@ class _Member(Member):
             await self._ask("SET GLOBAL rpl_semi_sync_source_enabled = OFF")
 
     async def _erase(self) -> None:
-        """Delete the test's data and all logs."""
+        """Delete the test's databases and users, and all logs."""
         self._copy, self._copying = -1, None
         await self._end_sessions()
         await self._ask("SET GLOBAL read_only = ON, GLOBAL super_read_only = OFF")
         await self._ask("STOP REPLICA")
-        for (database,) in await self._ask("SHOW DATABASES LIKE 'splitbrain%'"):
-            await self._ask(f"DROP DATABASE {database}")
+        for (statement,) in await self._ask(_ERASURES, self._login.user):
+            await self._ask(statement)
         await self._ask("SET GLOBAL super_read_only = ON")
         ((version,),) = await self._ask("SELECT @@version")
         is_old = version.startswith(("8.0.", "8.1."))
