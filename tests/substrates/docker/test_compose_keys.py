@@ -39,7 +39,8 @@ REFERENCE = Path(__file__).resolve().parents[3] / "docs/reference/substrates.md"
     ],
 )
 def test_a_setting_that_is_not_known_to_be_safe_is_rejected(setting, key):
-    entry = {"image": "shop", "cap_drop": ["ALL"], "x-note": 1, "gpus": None, **setting}
+    entry = {"image": "shop", "cap_drop": ["ALL"], "umask": 0, "x-note": 1, "gpus": None}
+    entry |= {"networks": {"ring": {"use_service_name_alias": False}}, **setting}
     found = keys.findings(entry, "services.*")
     assert [each.key for each in found if each.rule.rejection] == [key]
 

@@ -118,7 +118,9 @@ class Project:
             name: service for name, service in services.items() if service.replicas
         }
         for finding in keys.findings(config, ""):
-            raise RequestError(f"cannot copy {files[0]}, because it uses {_problem(finding)}")
+            if finding.rule.rejection:
+                problem = _problem(finding)
+                raise RequestError(f"cannot copy {files[0]}, because it uses {problem}")
         for name in self.services:
             for problem in self._problems(self._entries[name]):
                 raise RequestError(
@@ -167,8 +169,9 @@ class Project:
                 f"To include it, pass --compose {value}"
             )
         users: dict[str, dict[str, list[str]]] = {}
-        for name in self.services:
-            for key, rule, _ in self._findings(self._entries[name]):
+        findings = {name: self._findings(self._entries[name]) for name in self.services}
+        for name, found in [(self.name, keys.findings(self._config, "")), *findings.items()]:
+            for key, rule, _ in found:
                 if text := rule.in_sweeps if is_sweep else rule.in_runs:
                     users.setdefault(text, {}).setdefault(key, []).append(name)
         lines = [
@@ -208,7 +211,6 @@ class Project:
         return replace(mount, source=definition.get("name") or mount.source)
 
     def _service(self, name: str, entry: Mapping[str, Any]) -> ComposeService:
-        own = (name, *(entry[key] for key in ("container_name", "hostname") if key in entry))
         ports = (*entry.get("ports", ()), *entry.get("expose", ()))
         links = [link.partition(":") for link in entry.get("links", ())]
         dependencies = {service: {"condition": "service_started"} for service, _, _ in links}
@@ -221,7 +223,7 @@ class Project:
             ports=tuple(dict.fromkeys(filter(None, map(tcp_port, ports)))),
             depends_on={other: each["condition"] for other, each in dependencies.items()},
             aliases={
-                network: (*own, *(settings or {}).get("aliases", ()))
+                network: _host_names(name, entry, settings or {})
                 for network, settings in networks.items()
             },
             links={alias or service: service for service, _, alias in links},
@@ -282,6 +284,19 @@ def _problem(finding: keys.Finding) -> str:
 def _listed(names: Sequence[str]) -> str:
     names = list(dict.fromkeys(names))
     return ", ".join(names) if len(names) <= _LISTED_MAX else f"{len(names)} services"
+
+
+def _host_names(
+    name: str, entry: Mapping[str, Any], network: Mapping[str, Any]
+) -> tuple[str, ...]:
+    """Return the names of a service in a network, given its settings there.
+
+    >>> _host_names("db", {"hostname": "h"}, {"aliases": ["a"], "use_service_name_alias": False})
+    ('h', 'a')
+    """
+    names = [name] if network.get("use_service_name_alias", True) else []
+    names += [entry[key] for key in ("container_name", "hostname") if key in entry]
+    return (*names, *network.get("aliases", ()))
 
 
 def _restart_policy(entry: Mapping[str, Any]) -> str:

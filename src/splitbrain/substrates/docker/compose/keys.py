@@ -53,7 +53,7 @@ _UNCOPIED_MOUNT: Final = Rule("that mount cannot be copied")
 
 _OF_CONTAINER: Final = {
     """command entrypoint env_file environment group_add healthcheck image init label_file
-    platform read_only stdin_open stop_grace_period stop_signal tty user working_dir
+    platform read_only stdin_open stop_grace_period stop_signal tty umask user working_dir
     blkio_config cpu_count cpu_percent cpu_period cpu_quota cpu_rt_period cpu_rt_runtime
     cpu_shares cpus cpuset mem_limit mem_reservation mem_swappiness memswap_limit
     oom_kill_disable oom_score_adj pids_limit shm_size storage_opt tmpfs ulimits
@@ -105,7 +105,10 @@ _FILE: Final = {
     ),
 }
 _SECTIONS: Final[Mapping[str, Mapping[str, Rule]]] = {
-    "": {"configs include models name networks secrets services version volumes": KEPT},
+    "": {
+        "configs include models name networks secrets services version volumes": KEPT,
+        "jobs": _changed("not run"),
+    },
     "services.*": _SERVICE,
     "services.*.build": {
         """additional_contexts args cache_from context dockerfile dockerfile_inline entitlements
@@ -133,7 +136,7 @@ _SECTIONS: Final[Mapping[str, Mapping[str, Rule]]] = {
         "interval start_interval": Rule(in_sweeps="the check runs only until it has passed"),
     },
     "services.*.networks.*": {
-        "aliases": KEPT,
+        "aliases use_service_name_alias": KEPT,
         "ipv4_address ipv6_address": _changed("the address is different"),
         "driver_opts gw_priority interface_name link_local_ips mac_address priority": _IGNORED,
     },
