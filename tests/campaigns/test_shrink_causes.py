@@ -193,6 +193,18 @@ def candidates():
     return first.spec, candidates_of
 
 
+@pytest.mark.parametrize("has_existing_nodes", [False, True])
+def test_existing_servers_get_no_kind_of_fault_that_the_run_did_not_have(has_existing_nodes):
+    spec = resolve(SPEC, CATALOG).spec
+    first = result_of(spec, "lost-write")
+    lister = Candidates(first, Promises(spec, "lost-write", CATALOG))
+    lister.has_existing_nodes = has_existing_nodes
+    scheduled = replace(spec, nemesis=(), schedule=RECORDED)
+    tests = [each.spec for each in lister.of(scheduled, first, 10**11)]
+    kinds = {name_of(fault) for test in tests for fault in started_faults(test.schedule)}
+    assert (kinds == set(SPEC.nemesis)) is has_existing_nodes
+
+
 def claim_after(runs, has_bug, rate, seed):
     """Return the words of the statement before its counts, or None if it claims nothing."""
     chance, experiments = random.Random(seed), Experiments(*candidates(), attempts=5)

@@ -19,6 +19,7 @@ from splitbrain.commands.hunt import Screen
 from splitbrain.errors import HostError, MalformedFile
 from splitbrain.results.findings.damage import damages_of
 from splitbrain.results.findings.diagnosis import Diagnosis
+from splitbrain.results.findings.identity import Identity
 from splitbrain.results.findings.known import KnownFinding, append_known, read_known
 from splitbrain.results.findings.lookup import hunt_finding
 from splitbrain.runner.result import RunResult
@@ -66,6 +67,17 @@ def test_anomalies_belong_together_only_if_they_show_the_same_damage(anomalies, 
     damages = damages_of(result)
     assert [damage.symptoms for damage in damages] == symptoms
     assert sum(kind.count for each in damages for kind in each.kinds) == len(anomalies)
+
+
+@pytest.mark.parametrize(("verdict", "outcome"), [("valid", "passed"), ("unknown", "other")])
+def test_a_run_with_another_finding_passes_only_if_every_checker_has_decided(verdict, outcome):
+    checkers = {
+        "reads": Result(verdict="invalid", summary="", anomalies=(STALE,)),
+        "writes": Result(verdict=verdict, summary=""),
+    }
+    result = Result(verdict="invalid", summary="", anomalies=(STALE,), checkers=checkers)
+    identity = Identity(symptoms=("lost-write",), beside=("stale-read",))
+    assert identity.outcome(result, damages_of(result)) == outcome
 
 
 def hunt_with(directory, *runs, seconds=None, **settings):

@@ -1,0 +1,68 @@
+"""What a sweep confirms before it reports a failure or offers a check, with scripted attempts."""
+
+import math
+from types import SimpleNamespace
+
+import pytest
+
+from splitbrain.campaigns.sweep.calls import NO_FAULTS, AttemptSchedule
+from splitbrain.campaigns.sweep.searching.confirming import LeadExaminer
+from splitbrain.campaigns.sweep.suite.messages import Ending
+from splitbrain.campaigns.sweep.suite.plan import Job, Place, Reach, Target
+from splitbrain.campaigns.sweep.suite.runner import Trial
+from splitbrain.campaigns.sweep.suite.search import SuiteSearch
+
+
+class ScriptedRunner:
+    """Its test fails with each fault, and without one from the attempt ``broken_from`` on."""
+
+    has_faults = False
+
+    def __init__(self, broken_from):
+        self.broken_from, self.attempts = broken_from, 0
+
+    def attempt(self, test, job, ordinal, limit_s, *, compares):
+        self.attempts += 1
+        self.has_faults |= job is not None
+        fails = job is not None or self.attempts >= self.broken_from
+        struck = job and SimpleNamespace(fault=job.fault)
+        return Trial(Ending("failed" if fails else "passed"), struck=struck)
+
+    def end_session(self):
+        self.has_faults = False
+
+
+@pytest.mark.parametrize(
+    ("broken_from", "result"), [(math.inf, "failed"), (1, "missed"), (6, "missed")]
+)
+def test_a_test_that_has_begun_to_fail_without_faults_is_no_finding(broken_from, result):
+    failures = []
+    search = SuiteSearch(ScriptedRunner(broken_from), bool, None, failures.append)
+    job = Job(Target(Place("shop.py:1", "redis", "INCR"), is_write=True), "lost-reply")
+    assert search._try(job, Reach(0.1, "test_deposit", 1, ())) == result
+    assert bool(failures) is (result == "failed")
+
+
+@pytest.mark.parametrize(
+    ("without_faults", "at_lead", "is_offered"),
+    [(0, 1, True), (0, 0, False), (0, 127, False), (1, 1, False)],
+)
+def test_a_starter_check_must_pass_without_faults_and_fail_at_its_lead(
+    without_faults, at_lead, is_offered
+):
+    class Derivation:
+        schedule = AttemptSchedule(("a fault",))
+
+        def __init__(self):
+            self.situations = {"once": NO_FAULTS}
+
+    def decide(request):
+        yield request
+        code = without_faults if request.schedule == NO_FAULTS else at_lead
+        outcome = SimpleNamespace(outputs={"count": (code, "")})
+        return SimpleNamespace(trace=SimpleNamespace(outcome=outcome))
+
+    trials = SimpleNamespace(decide=decide, findings=SimpleNamespace(failure=None))
+    examiner, check = LeadExaminer(trials, None, None), SimpleNamespace(command="count")
+    list(examiner._test_checks({Derivation(): check}))
+    assert (examiner.starters[Derivation.schedule] is check) is is_offered
