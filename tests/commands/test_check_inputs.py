@@ -90,7 +90,7 @@ def test_a_store_provides_the_history_the_model_and_its_parameters(invoke: Invok
             ({"history.txt": WRITE_SKEW, name: content}, code, message)
             for text in [log(":expected-consistency-model :read-committed")]
             for name, content, code, message in [
-                ("jepsen.log", text.encode("utf-16"), 0, "using --level read-committed"),
+                ("jepsen.log", text.encode("utf-16"), 2, "appears to be UTF-16"),
                 (
                     "jepsen.log.gz",
                     gzip.compress(text.encode()),
@@ -196,7 +196,7 @@ PACKED = gzip.compress(BANK.encode())
     ("data", "message"),
     [
         (PACKED + PACKED, "tested     2 operations\n"),
-        (gzip.compress((BANK * 2).encode("utf-16")), "VALID"),
+        (gzip.compress((BANK * 2).encode("utf-16")), "h.gz: the file appears to be UTF-16"),
         (gzip.compress(BANK.replace("39", ":x").encode()), "h.gz:2: invalid value"),
         (
             gzip.compress(b'\n{"process":0,"type":"invoke","f":"x"}\n'),

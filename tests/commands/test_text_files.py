@@ -19,12 +19,8 @@ from splitbrain.systems.minitikv.system import MinitikvSystem
 
 SAVED: dict[str, Callable[[str], bytes]] = {
     "UTF-8 with BOM": lambda text: codecs.BOM_UTF8 + text.encode(),
-    "UTF-16": lambda text: text.encode("utf-16"),
-    "UTF-16 without BOM": lambda text: text.encode("utf-16-le"),
-    "UTF-32": lambda text: text.encode("utf-32"),
     "CR LF": lambda text: text.replace("\n", "\r\n").encode(),
     "CR": lambda text: text.replace("\n", "\r").encode(),
-    "NEL": lambda text: text.replace("\n", "\x85").encode(),
     "no final newline": lambda text: text.rstrip("\n").encode(),
 }
 DRILL = """\
@@ -102,6 +98,15 @@ def test_legacy_code_page_is_rejected_with_the_line(name: str, tmp_path: Path) -
     line = text.count("\n") + 2
     assert f"file:{line}: " in str(caught.value)
     assert "UTF-8" in str(caught.value)
+
+
+@pytest.mark.parametrize("name", READERS)
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be"])
+def test_utf16_is_rejected_by_name(name: str, encoding: str, tmp_path: Path) -> None:
+    text, reader = READERS[name]
+    (tmp_path / "file").write_text(text, encoding)
+    with pytest.raises(RequestError, match=r"UTF-16\. Save it as UTF-8"):
+        reader(tmp_path / "file")
 
 
 def test_schedule_can_be_a_json_array(tmp_path: Path) -> None:

@@ -116,8 +116,6 @@ TEXTS = {
 BYTES = {
     "UTF-8": str.encode,
     "UTF-8 with a mark": lambda text: codecs.BOM_UTF8 + text.encode(),
-    "UTF-16": lambda text: text.encode("utf-16"),
-    "UTF-16 without mark": lambda text: text.encode("utf-16-be"),
     "CR LF": lambda text: text.replace("\n", "\r\n").encode(),
     "CR": lambda text: text.replace("\n", "\r").encode(),
 }

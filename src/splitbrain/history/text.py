@@ -1,9 +1,7 @@
-r"""Reads text files in any Unicode encoding, and normalizes their line endings to ``\n``.
+"""Reads UTF-8 files, with or without a byte-order mark, and with any common line ending.
 
-A file may start with a byte-order mark, be encoded in UTF-16 or UTF-32, and end its lines with CR
-LF, CR or NEL (used on mainframes). ``read_text`` returns a string, ``read_utf8`` returns bytes for
-a JSON decoder, and ``open_text`` returns a stream for files that may not fit in memory. Files in
-legacy code pages are rejected, because the code page cannot be detected from the bytes.
+``read_text`` returns a string, ``read_utf8`` returns bytes for a JSON decoder, and ``open_text``
+returns a stream for files that may not fit in memory.
 """
 
 from __future__ import annotations
@@ -24,19 +22,7 @@ import msgspec
 from splitbrain.env.removal import temporary_directory
 from splitbrain.errors import HostError, MalformedFile
 
-_BYTE_ORDER_MARKS: Final = (
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
 _HEAD: Final = 1 << 16
-_RARE_ENDS: Final = ("\x85", "\u2028", "\u2029")
-"""These end lines only if the file has no other line endings. Otherwise they may be data."""
-_ENDS_WITHOUT_LF: Final = (b"\r", *(end.encode() for end in _RARE_ENDS))
-_DOS_END_OF_FILE: Final = b"\x1a"
-"""On Windows, ``copy a+b c`` appends this byte."""
 _COMPRESSIONS: Final = {
     b"\x1f\x8b": "gzip",
     b"PK\x03\x04": "zip",
@@ -67,11 +53,11 @@ def read_text(path: str | os.PathLike[str]) -> str:
 def read_utf8(path: str | os.PathLike[str]) -> bytes:
     """Return the contents of a file as UTF-8 without a byte-order mark.
 
-    In a file without a mark, invalid bytes are left for the decoder to report. CR LF is also
-    preserved, because it is whitespace in JSON.
+    Invalid bytes are left for the decoder to report. CR LF is preserved, because it is whitespace in
+    JSON.
 
     Raises:
-        MalformedFile: the file cannot be read, or does not match its byte-order mark.
+        MalformedFile: the file cannot be read, or is UTF-16.
     """
     with _reporting_errors(path):
         return utf8_of(Path(path).read_bytes(), path)
@@ -79,31 +65,26 @@ def read_utf8(path: str | os.PathLike[str]) -> bytes:
 
 def utf8_of(data: bytes, path: str | os.PathLike[str]) -> bytes:
     """Like ``read_utf8``, but from the file's bytes. ``path`` is used only in messages."""
-    encoding = _encoding(data)
-    if not encoding.startswith("utf-8") or _has_rare_ends(data):
-        return text_of(data, path).encode()
-    return data.removeprefix(codecs.BOM_UTF8).removesuffix(_DOS_END_OF_FILE)
-
-
-def _has_rare_ends(data: bytes) -> bool:
-    """Return whether the data has line endings but no LF."""
-    return b"\n" not in data and any(end in data for end in _ENDS_WITHOUT_LF)
+    _reject_utf16(data, path)
+    if b"\n" not in data:
+        data = data.replace(b"\r", b"\n")
+    return data.removeprefix(codecs.BOM_UTF8)
 
 
 def text_of(data: bytes, path: str | os.PathLike[str]) -> str:
-    r"""Decode the bytes of a file. ``path`` is used only in messages.
-
-    >>> text_of("a\r\nb".encode("utf-16"), "x")
-    'a\nb'
+    """Decode the bytes of a file. ``path`` is used only in messages.
 
     Raises:
-        MalformedFile: the data is not text.
+        MalformedFile: the data is not UTF-8.
     """
+    _reject_utf16(data, path)
     try:
-        text = data.decode(_encoding(data))
+        return io.TextIOWrapper(io.BytesIO(data), encoding="utf-8-sig").read()
     except UnicodeDecodeError as error:
-        raise _undecodable(data, path, error) from error
-    return _with_plain_ends(text)
+        line = error.object.count(b"\n", 0, error.start) + 1
+        byte = f"byte 0x{error.object[error.start]:02x}"
+        problem = f"invalid UTF-8 ({byte}). Save the file as UTF-8"
+        raise MalformedFile(path, line, problem) from error
 
 
 def head_of(path: str | os.PathLike[str], size: int = _HEAD, *, gunzip: bool = False) -> str:
@@ -129,7 +110,8 @@ def head_of(path: str | os.PathLike[str], size: int = _HEAD, *, gunzip: bool = F
         raise MalformedFile(
             path, None, f"the file is compressed with {compression}. Decompress it first"
         )
-    text = _with_plain_ends(head.decode(_encoding(head), errors="replace"))
+    _reject_utf16(head, path)
+    text = io.TextIOWrapper(io.BytesIO(head), encoding="utf-8-sig", errors="replace").read()
     complete_length = text.rfind("\n") + 1 if len(head) == size else 0
     return text[:complete_length] if complete_length else text
 
@@ -141,45 +123,13 @@ def open_text(path: str | os.PathLike[str]) -> TextIO:
         MalformedFile: the file cannot be read.
     """
     with _reporting_errors(path):
-        with Path(path).open("rb") as file:
-            head = file.read(_HEAD)
-        encoding = _encoding(head)
-        if _has_rare_ends(head) or not encoding.startswith("utf-8"):
-            return io.StringIO(read_text(path))
-        return Path(path).open(encoding=encoding, newline=None if b"\r\n" in head else "")
+        return Path(path).open(encoding="utf-8-sig")
 
 
-def _encoding(data: bytes) -> str:
-    """Detect the encoding from the byte-order mark or, for UTF-16, from a leading zero byte."""
-    for mark, encoding in _BYTE_ORDER_MARKS:
-        if data.startswith(mark):
-            return encoding
-    if len(data) > 3 and data[0] != data[1] and 0 in data[:2] and data[2:4] != b"\0\0":
-        return "utf-16-be" if data[0] == 0 else "utf-16-le"
-    return "utf-8"
-
-
-def _with_plain_ends(text: str) -> str:
-    text = text.removesuffix(_DOS_END_OF_FILE.decode())
-    if "\r" in text:
-        return text.replace("\r\n", "\n").replace("\r", "\n")
-    last = text.rstrip(" ")[-1:]
-    return text.replace(last, "\n") if last in _RARE_ENDS and "\n" not in text else text
-
-
-def _undecodable(
-    data: bytes, path: str | os.PathLike[str], error: UnicodeDecodeError
-) -> MalformedFile:
-    if _encoding(data) not in ("utf-8", "utf-8-sig"):
-        return MalformedFile(
-            path,
-            None,
-            f"the file appears to be encoded as {error.encoding}, but contains bytes that are "
-            "invalid in that encoding",
-        )
-    line = data.count(b"\n", 0, error.start) + 1
-    byte = f"byte 0x{data[error.start]:02x}"
-    return MalformedFile(path, line, f"invalid UTF-8 ({byte}). Save the file as UTF-8")
+def _reject_utf16(data: bytes, path: str | os.PathLike[str]) -> None:
+    """Without its byte-order mark, UTF-16 would be valid UTF-8 with a NUL beside each letter."""
+    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) or data[:2].count(0) == 1:
+        raise MalformedFile(path, None, "the file appears to be UTF-16. Save it as UTF-8")
 
 
 # --- compressed files and pipes ---------------------------------------------------------------
