@@ -18,21 +18,15 @@ ROOT = Path(__file__).resolve().parents[2]
 SHIPPED = ROOT / "src" / "splitbrain" / "results" / "schemas"
 
 
-def schema_files(name: str) -> list[Path]:
-    """Return the files that hold a schema. The docs have a copy of the one for result.json."""
-    copies = [ROOT / "docs" / "result.schema.json"] if name == "result" else []
-    return [SHIPPED / f"{name}.schema.json", *copies]
-
-
 @pytest.mark.parametrize("name", SCHEMAS)
 def test_schema_files_are_up_to_date(name: str, request: pytest.FixtureRequest) -> None:
     Draft202012Validator.check_schema(json.loads(text_of(name)))
-    for path in schema_files(name):
-        if request.config.getoption("--rewrite"):
-            path.write_text(text_of(name))
-        assert path.read_text() == text_of(name), (
-            "run pytest --rewrite, and describe the change in CHANGELOG.md"
-        )
+    path = SHIPPED / f"{name}.schema.json"
+    if request.config.getoption("--rewrite"):
+        path.write_text(text_of(name))
+    assert path.read_text() == text_of(name), (
+        "run pytest --rewrite, and describe the change in CHANGELOG.md"
+    )
 
 
 @pytest.mark.parametrize("name", SCHEMAS)

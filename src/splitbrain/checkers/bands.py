@@ -92,7 +92,7 @@ _ONE_SHOT = """
     remove-store replace-store gc restart
 """
 ONE_SHOT = frozenset(_ONE_SHOT.split())
-"""The one-shot faults, for older runs that did not record ``over`` for them."""
+"""The one-shot faults that are recognized by name. Any other one records ``over``."""
 
 _COUNTED = """
     partition delay loss duplication reordering corruption rate stale-messages

@@ -93,8 +93,6 @@ class Application(msgspec.Struct, frozen=True, kw_only=True):
         tried = self.tried
         return tried is not None and tried.clean and self.start_ns <= time_ns <= tried.until_ns
 
-    triggered = caused  # the name in earlier releases
-
     @property
     def event(self) -> str:
         """The event for which the fault waited, or "". It may quote a log."""

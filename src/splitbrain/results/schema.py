@@ -16,7 +16,7 @@ read them without running splitbrain. A test checks that they are up to date, an
 --rewrite`` regenerates them. Later versions may add fields, so readers should ignore unknown
 fields.
 
-splitbrain itself does not import this module. It is in the package because its names are released.
+splitbrain itself does not import this module.
 
     >>> load("result")["$id"]
     'urn:splitbrain:schema:result'
