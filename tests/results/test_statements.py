@@ -162,16 +162,18 @@ def test_malformed_statement_is_reported(statement: Any) -> None:
     assert problem.startswith("the statement is malformed")
 
 
-def test_subclass_keeps_its_own_field_named_statement(tmp_path: Path) -> None:
+def test_subclass_that_redefines_a_field_is_rejected() -> None:
     class SqlResult(sb.Result, frozen=True, kw_only=True):
         statement: str
 
+    class Rows(sb.Observation, frozen=True, kw_only=True):
+        extent: int
+
     result = SqlResult(verdict="valid", summary="fine", statement="SELECT 1")
-    assert result_problems(result, sb.History()) == ()
-    result = require_observed(result, all_of("rows", 2, 1, "were unread", "vacuous"))
-    assert result.statement == "SELECT 1"
-    text = verdict_text(stored(merge({"sql": result}), tmp_path))
-    assert text.headline == "1 of 2 rows were unread"
+    assert "the statement is malformed" in result_problems(result, sb.History())[0]
+    rows = Rows(subject="rows", expected=1, observed=1, extent=3)
+    result = sb.Result(verdict="valid", summary="fine", observations=(rows,))
+    assert "an observation is malformed" in result_problems(result, sb.History())[0]
 
 
 def test_shortfalls_of_parts_are_added_by_their_fields() -> None:
@@ -215,7 +217,7 @@ def test_a_file_name_that_is_not_utf8_does_not_lose_the_verdict(tmp_path: Path) 
     assert result.anomalies[0].explanation == "caf\u27e8U+DCE9\u27e9 was lost"
 
 
-def test_own_fields_of_an_anomaly_are_stored_but_not_interpreted() -> None:
+def test_redefined_fields_of_an_anomaly_are_rejected_but_a_stored_result_opens() -> None:
     class OwnStep(sb.Step, frozen=True):
         process_phrase: int = 0
 
@@ -227,14 +229,14 @@ def test_own_fields_of_an_anomaly_are_stored_but_not_interpreted() -> None:
     own = Own(kind="odd", explanation="boom", steps=steps, forbidden_by=7, hint_lines="mine")
     result = invalid(own)
     stored = msgspec.json.encode(result)
-    assert not result_problems(result, sb.History())
-    assert b'"forbidden_by":7' in stored
-    for each in (result, read_result(stored)):
-        assert verdict_text(each).evidence == (
-            ("detail", "it broke"),
-            ("found", "1 anomaly"),
-            ("", "odd: 1"),
-        )
+    problems = " ".join(result_problems(result, sb.History()))
+    assert "forbidden_by" in problems
+    assert "hint_lines" in problems
+    assert verdict_text(read_result(stored)).evidence == (
+        ("detail", "it broke"),
+        ("found", "1 anomaly"),
+        ("", "odd: 1"),
+    )
 
 
 @pytest.mark.parametrize("own", [None, sb.Statement(details=("the list ended",))])

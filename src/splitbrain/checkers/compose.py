@@ -29,8 +29,7 @@ from splitbrain.checkers.observations import (
     observed_too_little,
     require_observed,
 )
-from splitbrain.checkers.own_fields import standard_anomaly
-from splitbrain.checkers.restating import redefines_statement, statement_of
+from splitbrain.checkers.restating import statement_of
 from splitbrain.checkers.result_text import unknown
 from splitbrain.checkers.scope import computed_scope, scope_of_inner
 from splitbrain.checkers.statement import Note, Statement, ran_out_of
@@ -255,7 +254,7 @@ def _problems(result: Result, history: History) -> Iterator[str]:
         if indexes is None:
             is_whole = history.whole is history and not isinstance(history, HistoryExcerpt)
             indexes = range(len(history)) if is_whole else {op.index for op in history}
-        yield from _anomaly_problems(number, standard_anomaly(anomaly), indexes)
+        yield from _anomaly_problems(number, anomaly, indexes)
     if not isinstance(result.observations, tuple | list) or not all(
         map(_is_observation, result.observations)
     ):
@@ -270,14 +269,10 @@ def _problems(result: Result, history: History) -> Iterator[str]:
 
 
 def _statement_problems(result: Result) -> Iterator[str]:
-    has_statement = result.statement is not None and not redefines_statement(result)
-    if has_statement and (problem := _type_problem(result.statement, Statement)):
+    if result.statement is not None and (problem := _type_problem(result.statement, Statement)):
         yield f"the statement is malformed: {problem}"
     for entry in result.observations:
-        # A subclass may have its own fields with these names.
-        has_parts = type(entry) is Observation and (
-            entry.statement or entry.predicate or entry.extent
-        )
+        has_parts = entry.statement or entry.predicate or entry.extent
         if has_parts and (problem := _type_problem(entry, Observation)):
             yield f"an observation is malformed: {problem}"
 

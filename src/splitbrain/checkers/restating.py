@@ -7,7 +7,6 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from splitbrain.checkers.kind_descriptions import UNKNOWN_REASONS
-from splitbrain.checkers.own_fields import own_names
 from splitbrain.checkers.statement import Note, Statement
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, Result
 
@@ -15,11 +14,6 @@ R = TypeVar("R", bound=Result)
 
 _BROAD_REASONS: Final = frozenset({"vacuous", "no-effect", "unfinished", "budget"})
 """Reasons with many possible causes.  A summary makes a better headline than their meaning."""
-
-
-def redefines_statement(result: Result) -> bool:
-    """Whether a plugin's subclass uses the name ``statement`` for something of its own."""
-    return "statement" in own_names(result, Result)
 
 
 def declared_statement(result: Result) -> Statement:
@@ -47,8 +41,8 @@ def statement_of(result: Result) -> Statement:
 def restated(result: R, statement: Statement, **changes: Any) -> R:
     """Return a copy with another statement and summary.  The result keeps its notes."""
     summary, notes = str(statement), declared_statement(result).notes
-    result = replace(result, summary=summary, **changes)
-    return _with_statement(result, replace(statement, summary=summary, notes=notes))
+    statement = replace(statement, summary=summary, notes=notes)
+    return replace(result, summary=summary, statement=statement, **changes)
 
 
 def with_detail(result: R, detail: str) -> R:
@@ -59,7 +53,7 @@ def with_notes(result: R, *notes: Note) -> R:
     if not notes:
         return result
     statement = declared_statement(result)
-    return _with_statement(result, replace(statement, notes=(*statement.notes, *notes)))
+    return replace(result, statement=replace(statement, notes=(*statement.notes, *notes)))
 
 
 def undecided_names(result: Result) -> tuple[str, ...]:
@@ -70,9 +64,4 @@ def undecided_names(result: Result) -> tuple[str, ...]:
 
 def with_undecided(result: R, name: str, why: str) -> R:
     statement = replace(declared_statement(result), undecided=(*undecided_names(result), name))
-    result = replace(result, undecided=(*result.undecided, f"{name}: {why}"))
-    return _with_statement(result, statement)
-
-
-def _with_statement(result: R, statement: Statement) -> R:
-    return result if redefines_statement(result) else replace(result, statement=statement)
+    return replace(result, undecided=(*result.undecided, f"{name}: {why}"), statement=statement)

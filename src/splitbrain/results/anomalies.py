@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from splitbrain.checkers.own_fields import standard_anomaly
 from splitbrain.checkers.runs.unhandled import exception_class, is_mistake
 from splitbrain.checkers.verdict import Anomaly, Result, sort_anomalies
 from splitbrain.contracts.testbed import UNCAUGHT
@@ -34,7 +33,7 @@ def findings(result: Result) -> tuple[ReportedAnomaly, ...]:
     """Return all anomalies, most harmful first, each with its innermost checker."""
     by_identity: dict[tuple[str, str, str, tuple[int, ...]], ReportedAnomaly] = {}
     for name, inner in sorted(all_results(result), key=lambda item: bool(item[1].checkers)):
-        for anomaly in map(standard_anomaly, inner.anomalies):
+        for anomaly in inner.anomalies:
             identity = (
                 anomaly.kind,
                 anomaly.explanation,

@@ -16,7 +16,6 @@ import msgspec
 
 from splitbrain.checkers.bands import phase_marks
 from splitbrain.checkers.kinds import REPLICAS
-from splitbrain.checkers.own_fields import remove_own_fields
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import site_of
@@ -203,12 +202,7 @@ class StoredResult(Result, frozen=True, kw_only=True):
 
 def decode_result(data: bytes, kind: type[R]) -> R:
     """Decode a result.  The fields of a plugin's subclasses are ignored."""
-    try:
-        return decode_record(data, kind)
-    except msgspec.ValidationError:
-        fields = decode_record(data, dict[str, Any])
-        remove_own_fields(fields)
-        return msgspec.convert(fields, kind)
+    return decode_record(data, kind)
 
 
 def tried_faults_of(result: Result | None) -> tuple[TriedFault, ...]:

@@ -12,7 +12,6 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from splitbrain.checkers.observations import shortfall_text
-from splitbrain.checkers.own_fields import without_own_fields
 from splitbrain.checkers.restating import statement_of
 from splitbrain.checkers.result_text import counted
 from splitbrain.checkers.statement import Note, Statement
@@ -57,8 +56,7 @@ class PartTotals:
         self._assumed = tuple(dict.fromkeys(self._assumed + result.assumed))[:_NOTES_MAX]
         if self._example is None or self._example.reason == "vacuous":
             self._example = replace(result)
-        for observation in result.observations:
-            entry = without_own_fields(observation, Observation)
+        for entry in result.observations:
             if entry.extent == "key":
                 if len(self._by_key) < _NOTES_MAX:
                     self._by_key.append(entry)

@@ -32,7 +32,6 @@ from typing import Any, TypeVar
 import msgspec
 from markupsafe import Markup, escape
 
-from splitbrain.checkers.own_fields import standard_anomaly
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.op import Op
 from splitbrain.results.text import count, visible
@@ -294,9 +293,7 @@ def abbreviate_result(result: Result) -> Result:
         summary=cut(result.summary, _SENTENCE_MAX),
         reason=abbreviate(result.reason, NAME_MAX),
         kernel=abbreviate(result.kernel, NAME_MAX),
-        anomalies=tuple(
-            _abbreviate_anomaly(standard_anomaly(each)) for each in result.anomalies
-        ),
+        anomalies=tuple(map(_abbreviate_anomaly, result.anomalies)),
         stats=abbreviate(result.stats, _STATS_MAX),
         assumed=tuple(cut(line, _SENTENCE_MAX) for line in result.assumed),
         undecided=tuple(cut(line, _SENTENCE_MAX) for line in result.undecided),

@@ -23,10 +23,9 @@ from splitbrain.results.drill.cases import headline, is_in_shard, outcome
 from splitbrain.results.drill.record import DrillRecord
 from splitbrain.results.experiment.record import ExperimentRecord
 from splitbrain.results.hunts import Finding
-from splitbrain.results.legacy import upgraded
+from splitbrain.results.legacy import read_result
 from splitbrain.results.runs import CI_FILE, read_ci_job, read_spec
 from splitbrain.results.store_index.walk import LEADS_OUT, Location, leads_out, resolve_inside
-from splitbrain.results.stored_result import StoredResult
 from splitbrain.results.stored_sweeps import read_sweep
 from splitbrain.results.sweeps import SWEEP_FILE
 from splitbrain.results.text import plural
@@ -144,8 +143,12 @@ class _Files(msgspec.Struct, frozen=True):
 
 
 def _decode(path: Path, kind: type[_T]) -> _T:
+    return _read(path, lambda data: decode_record(data, kind))
+
+
+def _read(path: Path, decode: Callable[[bytes], _T]) -> _T:
     try:
-        return decode_record(path.read_bytes(), kind)
+        return decode(path.read_bytes())
     except OSError as error:
         raise _Unreadable(f"{path.name} cannot be read: {error.strerror}") from error
     except msgspec.MsgspecError as error:
@@ -248,7 +251,7 @@ def _result_fields(path: Path, spec: TestSpec) -> dict[str, Any]:
     result = _decode(path, _ListedResult)
     sentence, details = result.sentence, result.details
     if not sentence:
-        text = verdict_text(upgraded(_decode(path, StoredResult)), spec=spec)
+        text = verdict_text(_read(path, read_result), spec=spec)
         sentence, details = text.sentence, text.details
     return {
         "verdict": result.verdict,
