@@ -90,7 +90,7 @@ def _symptom_text(symptom: str) -> str:
 
 
 def rate_text(finding: Finding) -> str:
-    counts = finding.repetitions
+    counts = finding.rate
     seen = f"seen {plural(finding.runs, 'time')}"  # one run can show several merged symptoms
     if not counts.tried:
         return f"not measured; {seen}"

@@ -99,8 +99,6 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         digest: the SHA-256 of the run's history.
         runs: the number of runs that showed the finding, apart from repetitions.
         after_s: the total CPU time that hunts had used when it was found.
-        failed: the number of runs of `spec` that failed.
-        tried: the total number of runs of `spec`.
         identical: whether a rerun produced the same history.
         small: the run after shrinking.
         directory: the directory of the run that has the report.
@@ -123,8 +121,8 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             findings keep their own tests.
         workloads: the workloads in which it occurred.
         steps: the first lines of the evidence.
-        rate: how often its test failed again. Unlike `failed` and `tried`, this omits the first
-            failure, and the runs that had no verdict or only another finding.
+        rate: how often its test failed again. This omits the first failure, and the runs that had
+            no verdict or only another finding.
         diagnosis: what the experiments of shrinking have shown about the cause.
         passes: how many runs of its test have passed in later hunts since it last failed.
         recurrences: how often it occurred again after its test had stopped failing.
@@ -140,8 +138,6 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     digest: str = ""
     runs: int = 1
     after_s: float = 0.0
-    failed: int = 1
-    tried: int = 1
     identical: bool = False
     small: Shrunk | None = None
     directory: str = ""
@@ -158,7 +154,7 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     signature: Identity | None = None
     workloads: tuple[str, ...] = ()
     steps: tuple[str, ...] = ()
-    rate: Counts | None = None
+    rate: Counts = Counts()
     diagnosis: Diagnosis | None = None
     passes: int = 0
     recurrences: int = 0
@@ -189,12 +185,11 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def repetitions(self) -> Counts:
-        """``rate``, or else the counts of an earlier version without the first failure."""
-        return self.rate or Counts(max(0, self.failed - 1), max(0, self.tried - 1))
+        return self.rate
 
     @property
     def key(self) -> str:
-        """``id``, or else one that distinguishes the findings of an earlier version."""
+        """``id``, or else a provisional one for a failure that has not become a finding yet."""
         return self.id or self.default_id(with_workload=True)
 
     def default_id(self, *, with_workload: bool) -> str:
@@ -353,7 +348,6 @@ class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
         directory: the directory in which hunts store their state.
         substrate: where the nodes ran.
         faults: the number of faults that were injected.
-        behaviors: always empty; kept for compatibility.
         nondeterminism: how two runs of a simulated Python program with the same seed differed;
             usually empty.
         unsupported: the error that ended the hunt, if a Python program could not be simulated;
@@ -388,7 +382,6 @@ class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
     directory: str
     substrate: str = "sim"
     faults: int = 0
-    behaviors: Mapping[str, int] = {}
     nondeterminism: str = ""
     unsupported: str = ""
     tried: Mapping[str, Mapping[str, int]] = {}

@@ -15,7 +15,6 @@ from splitbrain.campaigns.shrink.execution import SmallRun
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.commands.hunt import Screen
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.results.hunts import Cause, Finding
 from tests.campaigns.hunt.test_hunt import SMALL, Scripted, hunt, run_with
 
 VANISHED = Anomaly(kind="lost-element", explanation="a", write_outcome="unknown", ops=(1,))
@@ -80,7 +79,8 @@ def test_unrelated_anomalies_have_their_own_evidence_and_shrinking(tmp_path, cap
 
 def test_a_finding_of_an_earlier_version_is_not_duplicated(tmp_path):
     spec = TestSpec(workload="register", substrate="sim", seed=77)
-    old = Finding(cause=Cause("lost-element", "set", "register"), spec=spec, tried=2, runs=3)
+    cause = {"kind": "lost-element", "checker": "set", "workload": "register"}
+    old = {"cause": cause, "spec": spec, "tried": 2, "runs": 3}
     record = {"format": 1, "findings": {"minitikv/register/set/lost-element": old}}
     (tmp_path / "hunt.json").write_bytes(msgspec.json.encode(record))
     hunt(tmp_path, Failing(lambda _: (VANISHED, STALE)), seconds=2, shrink=False)
@@ -101,7 +101,7 @@ def test_a_long_confirmation_does_not_interrupt_the_first_pass(tmp_path):
     workers = Failing(lambda spec: (STALE,) * (spec.seed == 1))
     result, _ = hunt(tmp_path, workers, seconds=20, substrate="local", chooser=FirstPass(99))
     assert [task.spec.seed for task in workers.tasks] == list(range(1, len(workers.tasks) + 1))
-    assert [finding.tried for finding in result.findings] == [1]
+    assert [finding.rate.tried for finding in result.findings] == [0]
 
 
 def test_a_known_bug_does_not_end_every_run_early(tmp_path):

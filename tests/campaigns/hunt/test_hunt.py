@@ -43,6 +43,7 @@ from splitbrain.commands.hunt import Screen
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.results.findings import damage
+from splitbrain.results.findings.confidence import Counts
 from splitbrain.results.findings.damage import STUCK
 from splitbrain.results.hunts import Cause, Finding, Shrunk
 from splitbrain.runner.result import RunResult
@@ -198,7 +199,7 @@ def test_first_failure_of_a_cause_is_rerun_and_shrunk(tmp_path: Path) -> None:
     follow_ups = [task for task in workers.tasks if task.store or isinstance(task, Shrink)]
     assert list(map(type, follow_ups)) == [Run, Shrink, Report]
     (finding,) = watcher.findings
-    assert (finding.failed, finding.tried, finding.identical) == (2, 2, True)
+    assert (finding.rate, finding.identical) == (Counts(1, 1), True)
     assert (finding.small, finding.directory, finding.spec.seed) == (SMALL, "of 77", 2)
     assert finding.after_s == 4, "the CPU time of the runs so far"
     (stored_finding,) = Records(tmp_path).read().findings.values()
@@ -283,7 +284,7 @@ def test_summary_includes_the_totals_of_earlier_hunts(
 def test_finding_that_does_not_reproduce_is_kept_but_not_shrunk(tmp_path: Path) -> None:
     _, watcher = hunt(tmp_path, Scripted({3: STALE}, repeat_cause=None), first=True)
     (finding,) = watcher.findings
-    assert (finding.failed, finding.tried, finding.small) == (1, 2, None)
+    assert (finding.rate, finding.small) == (Counts(0, 1), None)
     assert finding.details == ("seed 3",)
 
 
@@ -293,7 +294,7 @@ def test_stuck_cluster_is_rerun_with_a_longer_recovery_time(tmp_path: Path) -> N
     hunt_result, watcher = hunt(tmp_path, workers, seconds=9, first=True)
     (finding,) = watcher.findings
     assert finding.spec.options == {"recovery-seconds": 120}
-    assert (finding.tried, finding.small, hunt_result.exit_code) == (2, None, 3)
+    assert (finding.rate.tried, finding.small, hunt_result.exit_code) == (1, None, 3)
 
 
 def test_finding_on_real_nodes_reports_its_failure_rate(tmp_path: Path) -> None:
@@ -302,7 +303,7 @@ def test_finding_on_real_nodes_reports_its_failure_rate(tmp_path: Path) -> None:
         tmp_path, workers, seconds=20, first=True, substrate="local", shrink=False
     )
     (finding,) = watcher.findings
-    assert (finding.failed, finding.tried, finding.small) == (5, 5, None)
+    assert (finding.rate, finding.small) == (Counts(4, 4), None)
     assert all(task.store for task in workers.tasks)
 
 
@@ -421,7 +422,7 @@ def test_a_hunt_on_real_nodes_keeps_a_rate_of_zero(invoke: Any, monkeypatch: Any
 def test_results_of_two_hunts_merge_in_either_order() -> None:
     def make_knowledge(runs: int, seed: int) -> HuntTotals:
         spec = TestSpec(workload="register", seed=seed)
-        finding = Finding(cause=STALE, spec=spec, runs=runs, tried=runs)
+        finding = Finding(cause=STALE, spec=spec, runs=runs, rate=Counts(0, runs))
         return HuntTotals(
             runs=runs,
             undecided={"budget": Tally(runs=1)},

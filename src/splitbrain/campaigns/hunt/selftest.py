@@ -62,7 +62,7 @@ def hunter(
 def trial_of(bug: str, knowledge: HuntTotals, limit_s: float) -> Trial:
     """Summarize the results of the hunts for one bug."""
     failures = [
-        f for f in knowledge.findings.values() if f.cause.checker != HARNESS and f.failed > 1
+        f for f in knowledge.findings.values() if f.cause.checker != HARNESS and f.rate.failed
     ]
     if failures:
         first = min(failures, key=lambda finding: finding.after_s)

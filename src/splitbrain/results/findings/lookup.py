@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from pathlib import Path, PurePath
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -13,13 +13,14 @@ from splitbrain.errors import HostError, MalformedFile, RequestError
 from splitbrain.results.findings.confidence import Counts
 from splitbrain.results.findings.record import record_of, write_record
 from splitbrain.results.hunts import Finding
+from splitbrain.results.legacy.hunts import read_finding
 
 HUNT_FILE: Final = "hunt.json"
 _DEFAULT_DIRECTORY: Final = Path("store/hunt")
 
 
 class _Findings(msgspec.Struct):
-    findings: Mapping[str, Finding] = {}
+    findings: Mapping[str, Mapping[str, Any]] = {}
 
 
 def argument_of(finding: Finding, hunt: Path) -> str:
@@ -93,7 +94,7 @@ def with_record(finding: Finding, hunt: Path) -> Finding:
     if directory is None:
         return finding
     record = record_of(directory, finding.own_part.pattern)
-    is_better = not finding.spec.is_simulated and record.rate.tried > finding.repetitions.tried
+    is_better = not finding.spec.is_simulated and record.rate.tried > finding.rate.tried
     return msgspec.structs.replace(
         finding,
         signature=finding.signature and finding.signature + record.identity,
@@ -113,20 +114,25 @@ def store_record(finding: Finding, hunt: Path) -> None:
     if directory is None:
         return
     record = record_of(directory, finding.own_part.pattern)
-    if not finding.spec.is_simulated and finding.repetitions.tried > record.rate.tried:
-        record = msgspec.structs.replace(record, rate=finding.repetitions)
+    if not finding.spec.is_simulated and finding.rate.tried > record.rate.tried:
+        record = msgspec.structs.replace(record, rate=finding.rate)
     write_record(directory, record)
 
 
 def read_findings(hunt: Path) -> list[Finding]:
     path = hunt / HUNT_FILE
     try:
-        findings = decode_record(path.read_bytes(), _Findings).findings
+        return decode_findings(path.read_bytes(), hunt)
     except OSError as error:
         raise HostError(f"cannot read {path}: {error.strerror}") from error
     except msgspec.MsgspecError as error:
         raise MalformedFile(path, None, f"not a valid hunt record: {error}") from error
-    return [relocated(finding, hunt) for finding in findings.values()]
+
+
+def decode_findings(data: bytes, hunt: Path) -> list[Finding]:
+    """Decode the findings in the ``hunt.json`` of the directory ``hunt``."""
+    findings = decode_record(data, _Findings).findings
+    return [relocated(read_finding(fields), hunt) for fields in findings.values()]
 
 
 def _choices(hunt: Path) -> str:

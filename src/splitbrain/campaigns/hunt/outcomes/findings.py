@@ -217,7 +217,7 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             processor_s=round(self.processor_s + newer.processor_s, 3),
             undecided=_merge(self.undecided, newer.undecided, operator.add),
             places=_merge(self.places, newer.places, operator.add),
-            findings=_by_key((*self.findings.values(), *newer.findings.values())),
+            findings=by_key((*self.findings.values(), *newer.findings.values())),
             faults=self.faults + newer.faults,
             runs_with_faults=self.runs_with_faults + newer.runs_with_faults,
             failovers=self.failovers + newer.failovers,
@@ -270,19 +270,24 @@ def _merge(first: Mapping[str, Any], other: Mapping[str, Any], join: Any) -> dic
     return merged
 
 
-def _by_key(findings: Sequence[Finding]) -> dict[str, Finding]:
-    """Merge the findings that have the same ID. Those of earlier versions get one here."""
+def by_key(findings: Sequence[Finding]) -> dict[str, Finding]:
+    """Merge the findings that have the same ID."""
     merged: dict[str, Finding] = {}
     for finding in findings:
         key = finding.key
-        finding = finding if finding.id else msgspec.structs.replace(finding, id=key)
         merged[key] = _merge_findings(merged[key], finding) if key in merged else finding
     return merged
 
 
-def _follow_up_depth(finding: Finding) -> tuple[int, bool, bool, int]:
+def _follow_up_depth(finding: Finding) -> tuple[int, bool, bool, int, bool]:
     """A test that has stopped failing is of no use for a finding that occurred again."""
-    return finding.recurrences, bool(finding.test), finding.small is not None, finding.tried
+    return (
+        finding.recurrences,
+        bool(finding.test),
+        finding.small is not None,
+        finding.rate.tried,
+        bool(finding.directory),
+    )
 
 
 def _merge_findings(older: Finding, newer: Finding) -> Finding:

@@ -64,6 +64,11 @@ class OpenCase(msgspec.Struct, kw_only=True, eq=False):
     ends_early: bool = False
     reruns: int = 0
 
+    @property
+    def repetitions(self) -> int:
+        """The number of reruns, or else the runs in the rate that an earlier hunt has measured."""
+        return max(self.reruns, self.finding.rate.tried)
+
     def update(self, task: Task, reply: Reply, failures: Sequence[Failure]) -> None:
         """Take in the reply to the latest task. ``failures`` are those of the run in the reply."""
         if isinstance(reply.value, Shrunk):
@@ -78,13 +83,7 @@ class OpenCase(msgspec.Struct, kw_only=True, eq=False):
             self.finding, signature=self.finding.pattern + small.identity, small=small.shrunk
         )
         if not finding.spec.is_simulated:
-            counts = small if small.tried else finding  # there may have been no time to measure
-            finding = replace(
-                finding,
-                failed=counts.failed,
-                tried=counts.tried,
-                rate=small.rate,
-            )
+            finding = replace(finding, rate=small.rate)
         shown = next((each.finding for each in failures if each.shows(finding)), None)
         text = shown or small.finished
         self.finding = replace(
@@ -109,9 +108,7 @@ class OpenCase(msgspec.Struct, kw_only=True, eq=False):
         shown = next((each.finding for each in failures if each.shows(finding)), None)
         self.finding = replace(
             finding,
-            tried=finding.tried + 1,
-            failed=finding.failed + (shown is not None),
-            rate=finding.repetitions + counts_of([outcome_of(finding, task, reply, failures)]),
+            rate=finding.rate + counts_of([outcome_of(finding, task, reply, failures)]),
             # An abandoned run has no digest, because its history is incomplete.
             identical=shown is not None and finding.digest in ("", shown.digest),
         )

@@ -150,7 +150,7 @@ class SimulationPolicy(HuntPolicy):
 
     def follow_up(self, case: OpenCase, allowed_s: float = inf) -> FollowUp | None:
         state, finding = self._state, case.finding
-        if finding.tried < 2:
+        if not case.repetitions:
             return FollowUp(state.make_run(finding.spec, report=True), "confirming")
         if finding.small is not None and not finding.test:
             store = str(state.records.runs)
@@ -165,7 +165,7 @@ class SimulationPolicy(HuntPolicy):
             return FollowUp(report, "confirming")
         if case.needs_only_report or finding.small is not None:
             return None
-        is_shrinkable = is_violation(finding.cause) and finding.failed >= finding.tried
+        is_shrinkable = is_violation(finding.cause) and finding.rate.failed == case.repetitions
         limit_s = min(self._shrink_s, allowed_s)
         if is_shrinkable and limit_s > 0:
             shrink = Shrink(state.next_number(), finding.spec, finding.kind, limit_s)
@@ -321,7 +321,7 @@ class RealPolicy(HuntPolicy):
             return None
         if not is_violation(finding.cause):
             return None
-        if finding.tried == 1:
+        if not case.repetitions:
             return self._rerun(case, "confirming", inf)
         limit_s = min(self._shrink_s, allowed_s)
         if limit_s > _SHRINK_RUNS_MIN * run.seconds:
@@ -329,7 +329,7 @@ class RealPolicy(HuntPolicy):
             store = str(state.records.runs)
             shrink = ShrinkConfiguration(number, run, finding, limit_s, store, self._fixed)
             return FollowUp(shrink, "shrinking")
-        if finding.tried > _RATE_RUNS:
+        if case.repetitions >= _RATE_RUNS:
             return None
         return self._rerun(case, "repeating", allowed_s)
 

@@ -97,7 +97,7 @@ class Rechecks:
         """In a simulation, a hunt's own repetitions have the same seed, so they give no rate."""
         if finding.spec.is_simulated:
             return stored_rate(finding, self._state.records.directory)
-        return with_record(finding, self._state.records.directory).repetitions
+        return with_record(finding, self._state.records.directory).rate
 
     def _begin_test(self, finding: Finding) -> None:
         """A test that this hunt cannot run leaves the finding undecided."""

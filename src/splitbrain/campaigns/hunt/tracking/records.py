@@ -23,6 +23,7 @@ from splitbrain.campaigns.hunt.outcomes.code_coverage import CodeCoverage, locat
 from splitbrain.campaigns.hunt.outcomes.findings import (
     HuntTotals,
     Tally,
+    by_key,
     is_violation,
     open_findings,
 )
@@ -31,7 +32,7 @@ from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.env.nesting import decode_record
 from splitbrain.env.removal import remove_directory
 from splitbrain.errors import HostError, MalformedFile, NewerStore
-from splitbrain.results.findings.lookup import HUNT_FILE, relocated, run_directory
+from splitbrain.results.findings.lookup import HUNT_FILE, decode_findings, run_directory
 from splitbrain.results.hunt_entries import entry_of
 from splitbrain.results.hunt_page import (
     Campaign,
@@ -47,7 +48,6 @@ from splitbrain.results.provenance import current_build
 from splitbrain.results.runs import locked, write_bytes
 from splitbrain.results.verdict_layout import Entry
 from splitbrain.runner.catalog import Catalog
-from splitbrain.runner.old_plugins import current_system
 
 FORMAT = 1
 """The format version of ``hunt.json``. Readers reject newer versions."""
@@ -90,15 +90,14 @@ class Records:
                     f"{format_}; this version reads up to {FORMAT}). Upgrade splitbrain, or "
                     "use a different --directory"
                 )
-            # The addition merges the findings to which earlier versions gave separate keys.
-            total = HuntTotals() + msgspec.convert(raw, HuntTotals, str_keys=True)
+            total = msgspec.convert({**raw, "findings": {}}, HuntTotals, str_keys=True)
+            findings = by_key(decode_findings(data, self.directory))
         except msgspec.MsgspecError as error:
             problem = (
                 f"not a valid hunt record: {error}. Fix the file, or use a different "
                 "--directory"
             )
             raise MalformedFile(self.file, None, problem) from error
-        findings = {key: relocated(it, self.directory) for key, it in total.findings.items()}
         return msgspec.structs.replace(total, findings=findings)
 
     def add(self, new_knowledge: HuntTotals) -> HuntTotals:
@@ -132,7 +131,7 @@ class Records:
 
 def coverage(knowledge: HuntTotals, catalog: Catalog) -> Sequence[PlaceCoverage]:
     """List the coverage points of the systems that the hunts have simulated."""
-    systems = [current_system(make()) for make in catalog.systems.values()]
+    systems = [make() for make in catalog.systems.values()]
     return [
         PlaceCoverage(
             name=name,
