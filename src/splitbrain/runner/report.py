@@ -30,6 +30,7 @@ from splitbrain.results.anomalies import failing_operation, findings, pick
 from splitbrain.results.anomaly_kinds import examples_first, kinds_of
 from splitbrain.results.bands import Application, affected_nodes, bands_of
 from splitbrain.results.leaders import with_leaders
+from splitbrain.results.legacy.events import mark_as_polled
 from splitbrain.results.logs import LogLine, log_lines_around, started_wall_ns
 from splitbrain.results.merged_log import merged_lines_until, merged_log_of
 from splitbrain.results.pod_logs import container_ends
@@ -47,6 +48,7 @@ from splitbrain.runner.checking.evaluation import evaluate_run, stored_verdict
 from splitbrain.runner.checking.follower import Follower
 from splitbrain.runner.clients import with_retries
 from splitbrain.runner.faults import faults_of
+from splitbrain.runner.rerun import stored_plugins
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.specify import rerun_command
 from splitbrain.version import full_version
@@ -155,8 +157,28 @@ def rewrite_report(directory: Path, catalog: Catalog, output: Path | None = None
     if not is_run(directory):
         raise RequestError(f"{directory}: not a run directory (it has no spec.json)")
     run, path = _read_for_report(directory, catalog), output or directory / "report.html"
-    write_run_report(run, stored_verdict(run, catalog), parts_of(run.spec, catalog), path)
+    try:
+        write_run_report(run, stored_verdict(run, catalog), parts_of(run.spec, catalog), path)
+    except RequestError:
+        if run.result is None or catalog.loaded or not _are_plugins_missing(run):
+            raise
+        _write(path, _data_without_plugins(run, run.result))
     return path
+
+
+def _are_plugins_missing(run: StoredRun) -> bool:
+    plugins = stored_plugins(run.path)
+    return bool(plugins) and not any(Path(plugin).is_file() for plugin in plugins)
+
+
+def _data_without_plugins(run: StoredRun, result: Result) -> ReportData:
+    note = (
+        f"this report was written without {', '.join(run.spec.load)}, which was not found. It "
+        "has no explanations from the system, and its charts may count normal responses, such "
+        "as cas-mismatch, as failures. For the full report, pass the plugin with --load"
+    )
+    data = _stored_data(run, result)
+    return msgspec.structs.replace(data, facts={**data.facts, "missing plugin": note})
 
 
 def _read_for_report(directory: Path, catalog: Catalog) -> StoredRun:
@@ -166,40 +188,35 @@ def _read_for_report(directory: Path, catalog: Catalog) -> StoredRun:
         from splitbrain.runner.checking.long_history import excerpt_around
 
         run = read_run(directory, History())
-        parts = parts_of(run.spec, catalog)
         if run.result is not None and not run.spec.topology:
             with suppress(Unsplittable):
                 return read_run(directory, excerpt_around(file, run.result.evidence))
-        elif checked := Follower(parts, directory).finish():
-            result = with_fields(evaluate_run(parts, checked.excerpt, decided=checked.results))
-            return msgspec.structs.replace(run, history=checked.excerpt, result=result)
+        else:
+            parts = parts_of(run.spec, catalog)
+            if checked := Follower(parts, directory).finish():
+                result = evaluate_run(parts, checked.excerpt, decided=checked.results)
+                return msgspec.structs.replace(
+                    run, history=checked.excerpt, result=with_fields(result)
+                )
     return read_run(directory)
 
 
 def write_run_report(run: StoredRun, result: Result, parts: Parts, path: Path) -> None:
     """Write the report of a run. This never changes the verdict."""
     faults = faults_of(parts.spec, parts.system, parts.catalog.families)
-    pods = run.spec.nodes if PODS in run.spec.traits.checkers else ()
-    data = ReportData(
-        result=result,
+    is_polled = capabilities_of(parts.system).polls_leaders
+    stored = _stored_data(run, result)
+    data = msgspec.structs.replace(
+        stored,
         spec=with_option_names(run.spec, parts.catalog),
-        history=run.history,
-        faults=run.faults,
-        events=_marked_if_polled(run.events, parts),
-        log_tails=_other_tails(run) if pods else run.log_tails,
-        pod_logs={node: container_ends(run.path / "logs" / f"{node}.log") for node in pods},
-        log_lines=_log_lines(run, result),
-        merged_log=_merged_log(run, result),
+        events=mark_as_polled(run.events) if is_polled else run.events,
         answers=parts.workload.answers,
         replica_nodes=instruments_of(parts.system).replica_nodes,
-        notes=run.notes,
         legend={name: each.legend for name, each in faults.injectors.items() if each.legend},
         facts={
             **_facts(parts, faults, run.path),
             "commands": _next_commands(run, result, parts),
-            "server": run.server,
-            **_ci_facts(run),
-            **_build_facts(run),
+            **stored.facts,
             "cause": cause_of(run, result, parts),
             "similar": similar_to_first(run, result, parts),
         },
@@ -207,16 +224,28 @@ def write_run_report(run: StoredRun, result: Result, parts: Parts, path: Path) -
     _write(path, data)
 
 
-def _marked_if_polled(
-    events: Sequence[Mapping[str, Any]], parts: Parts
-) -> Sequence[Mapping[str, Any]]:
-    """Add the mark ``polled`` to the role changes in the run of an earlier version."""
-    if not capabilities_of(parts.system).polls_leaders:
-        return events
-    return [
-        {**event, "polled": True} if event.get("kind") in ("leader", "follower") else event
-        for event in events
-    ]
+def _stored_data(run: StoredRun, result: Result) -> ReportData:
+    """Return the parts of a report that need only the run's directory."""
+    pods = run.spec.nodes if PODS in run.spec.traits.checkers else ()
+    return ReportData(
+        result=result,
+        spec=run.spec,
+        history=run.history,
+        faults=run.faults,
+        events=run.events,
+        log_tails=_other_tails(run) if pods else run.log_tails,
+        pod_logs={node: container_ends(run.path / "logs" / f"{node}.log") for node in pods},
+        log_lines=_log_lines(run, result),
+        merged_log=_merged_log(run, result),
+        notes=run.notes,
+        facts={
+            "run": str(run.path),
+            "version": full_version(),
+            "server": run.server,
+            **_ci_facts(run),
+            **_build_facts(run),
+        },
+    )
 
 
 def with_option_names(spec: TestSpec, catalog: Catalog) -> TestSpec:
@@ -323,10 +352,8 @@ def _facts(parts: Parts, faults: FaultSet, path: Path) -> Mapping[str, Any]:
     )
     return {
         "command": rerun_command(with_option_names(spec, parts.catalog), system, path),
-        "run": str(path),
         "times": instruments_of(system).times(spec)
         or {"operation_timeout": op_timeout_of(system, spec)},
         "outside": outside_model,
         "host": f"{platform.system()} {platform.release()}, Python {platform.python_version()}",
-        "version": full_version(),
     }
