@@ -186,9 +186,9 @@ def test_another_anomaly_in_a_rerun_is_a_finding_of_its_own(tmp_path):
 
     workers = Changing(STALE, overloaded=False, recurs=True)
     result, _ = hunt(tmp_path, workers, seconds=30, substrate="local", shrink=False)
-    failed = {finding.cause.kind: 1 + finding.rate.failed for finding in result.findings}
+    failed = {finding.cause.kind: finding.rate.failed for finding in result.findings}
     assert failed.keys() == {STALE.kind, "lost-write"}
-    assert failed[STALE.kind] == 1
+    assert failed[STALE.kind] == 0
 
 
 class Pool:
