@@ -69,7 +69,7 @@ def runs() -> list[str]:
 
 def fingerprint(run: str) -> str:
     with tempfile.TemporaryDirectory() as store:
-        arguments = ["run", *run.split(), "--on", "sim", "--json", "--store", store]
+        arguments = ["run", *run.split(), "--on", "sim", "--json", "--results-dir", store]
         with contextlib.redirect_stdout(io.StringIO()), contextlib.suppress(SystemExit):
             command_line(arguments)  # the verdict does not matter here
         (history,) = Path(store).glob("**/history.jsonl")

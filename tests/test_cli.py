@@ -414,7 +414,7 @@ SLOW_IMPORTS = {"asyncio", "grpc", "jinja2", "numpy", "rich", "campaigns", "clus
 def test_help_avoids_slow_imports() -> None:
     imported = imported_modules("--help")
     assert "commands.hunt" in imported
-    assert not imported & {*SLOW_IMPORTS, "nemesis", "runner.catalog", "systems", "_compat"}
+    assert not imported & {*SLOW_IMPORTS, "nemesis", "runner.catalog", "systems"}
 
 
 def test_checking_a_file_avoids_imports_that_only_runs_need(tmp_path: Path) -> None:

@@ -22,14 +22,14 @@ PLUGIN = Path(__file__).with_name("public_plugin.py")
 
 PUBLIC = {
     "splitbrain": """
-        ANY Agreement Anomaly Budget CannotError Checker Definite Dialect EndpointSystem Fault
-        DriverOptions proxied NamespacedSystem together
+        ANY Agreement Anomaly Budget CannotError Checker Definite Dialect Fault
+        DriverOptions proxied together
         Compacted WatchBatch WatchEvent WatchStart report_revision always sometimes
         FaultInjector Harm HarnessError History Injection KvClient Limit LinearizableChecker
         ObjectPage StoredObject Observation Op Play sequence Service Stack Sweep
         Note Statement FaultWording
-        Options CoveragePoint Program ProgramSystem Proof RequestError Result RunResult SequentialObject
-        Shape SqlSystem Step Stream System Taken TestSpec Undecodable Undetermined Unsupported
+        Options CoveragePoint Program Proof RequestError Result RunResult SequentialObject
+        Shape Step Stream Taken TestSpec Undecodable Undetermined Unsupported
         Versioned Workload __version__ bundled check fault kv_ops maintenance operation option outcome
         checker_scope
         run stand_in
@@ -144,7 +144,7 @@ def run_auction(store: Path | None, **options: object) -> splitbrain.RunResult:
         time_limit=6,
         seed=1,
         options=options,
-        store=store,
+        results_dir=store,
     )
 
 

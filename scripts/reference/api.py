@@ -58,8 +58,8 @@ TOPICS = {
     "Fault sequences": "sequence Play",
     "Simulation": "CoveragePoint Agreement",
 }
-UNLISTED = "__version__ System ProgramSystem EndpointSystem NamespacedSystem SqlSystem"
-"""The public names without a section. The classes exist only for the plugins of earlier releases."""
+UNLISTED = "__version__"
+"""The public names without a section."""
 
 
 def page() -> Iterator[str]:

@@ -10,21 +10,11 @@ imports this package.
 
 from __future__ import annotations
 
-import sys
 from importlib import import_module
-from importlib.machinery import ModuleSpec, PathFinder
-from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from splitbrain import protocols
-    from splitbrain._compat.systems.base import System
-    from splitbrain._compat.systems.bundled import SqlSystem
-    from splitbrain._compat.systems.programs import (
-        EndpointSystem,
-        NamespacedSystem,
-        ProgramSystem,
-    )
     from splitbrain.campaigns.sweep.attempts.handle import Sweep
     from splitbrain.checkers.budget import Budget
     from splitbrain.checkers.linearizable.checker import LinearizableChecker
@@ -124,7 +114,6 @@ __all__ = [
     "Driver",
     "DriverOptions",
     "Endpoint",
-    "EndpointSystem",
     "Evidence",
     "Fault",
     "FaultInjector",
@@ -142,7 +131,6 @@ __all__ = [
     "Limit",
     "LinearizableChecker",
     "Links",
-    "NamespacedSystem",
     "Node",
     "NotInstalled",
     "Note",
@@ -153,7 +141,6 @@ __all__ = [
     "Options",
     "Play",
     "Program",
-    "ProgramSystem",
     "Proof",
     "RequestError",
     "Result",
@@ -166,7 +153,6 @@ __all__ = [
     "Shape",
     "SqlDatabase",
     "SqlDeployment",
-    "SqlSystem",
     "Stack",
     "StandardOptions",
     "Statement",
@@ -174,7 +160,6 @@ __all__ = [
     "StoredObject",
     "Stream",
     "Sweep",
-    "System",
     "SystemUnderTest",
     "Taken",
     "TestSpec",
@@ -237,7 +222,6 @@ _HOMES = {
     "Driver": "splitbrain.contracts.declarations",
     "DriverOptions": "splitbrain.contracts.clients",
     "Endpoint": "splitbrain.systems.endpoints",
-    "EndpointSystem": "splitbrain._compat.systems.programs",
     "Evidence": "splitbrain.contracts.evidence",
     "Fault": "splitbrain.contracts.fault",
     "FaultInjector": "splitbrain.nemesis.base",
@@ -256,7 +240,6 @@ _HOMES = {
     "Limit": "splitbrain.contracts.fault",
     "LinearizableChecker": "splitbrain.checkers.linearizable.checker",
     "Links": "splitbrain.contracts.testbed",
-    "NamespacedSystem": "splitbrain._compat.systems.programs",
     "Node": "splitbrain.contracts.testbed",
     "NotInstalled": "splitbrain.errors",
     "OTHER_VERSION": "splitbrain.systems.common.sessions",
@@ -269,7 +252,6 @@ _HOMES = {
     "Options": "splitbrain.contracts.option",
     "Play": "splitbrain.nemesis.sequences.play",
     "Program": "splitbrain.contracts.testbed",
-    "ProgramSystem": "splitbrain._compat.systems.programs",
     "Proof": "splitbrain.contracts.fault",
     "QUERY_TIMEOUT_S": "splitbrain.systems.common.sessions",
     "RequestError": "splitbrain.errors",
@@ -283,14 +265,12 @@ _HOMES = {
     "Shape": "splitbrain.contracts.fault",
     "SqlDatabase": "splitbrain.systems.sql.database",
     "SqlDeployment": "splitbrain.systems.sql.deployment",
-    "SqlSystem": "splitbrain._compat.systems.bundled",
     "Stack": "splitbrain.systems.stack.definition",
     "StandardOptions": "splitbrain.systems.standard_options",
     "Step": "splitbrain.checkers.verdict",
     "StoredObject": "splitbrain.contracts.objects",
     "Stream": "splitbrain.env.random",
     "Sweep": "splitbrain.campaigns.sweep.attempts.handle",
-    "System": "splitbrain._compat.systems.base",
     "SystemUnderTest": "splitbrain.contracts.system",
     "Taken": "splitbrain.contracts.workload",
     "TestSpec": "splitbrain.contracts.spec",
@@ -338,7 +318,7 @@ _HOMES = {
 
 
 def __getattr__(name: str) -> Any:
-    if name not in _HOMES:  # ``_Module`` then tries the old names
+    if name not in _HOMES:
         raise AttributeError(f"module 'splitbrain' has no attribute {name!r}")
     if _HOMES[name] == __name__:  # a submodule
         return import_module(f"{__name__}.{name}")
@@ -350,74 +330,3 @@ def __getattr__(name: str) -> Any:
 
 def __dir__() -> list[str]:
     return sorted({*globals(), *__all__})
-
-
-# The rest of this file forwards lookups of missing modules and attributes to ``_compat``.
-
-_FORMER_PACKAGES = frozenset(
-    f"splitbrain.{name}"
-    for name in (
-        "commands.drill",
-        "commands.experiment",
-        "commands.hunt",
-        "substrates.netns",
-        "substrates.wheels",
-    )
-)
-"""Modules that were once packages. They need a ``__path__`` so that old submodule imports work."""
-
-
-class _Module(ModuleType):
-    """The class of every splitbrain module. It resolves missing attributes as old names."""
-
-    def __setattr__(self, name: str, value: Any) -> None:
-        # Python binds each imported module to its package, so this hook sees every new submodule.
-        _adopt(f"{self.__name__}.{name}", value)
-        # Patching tools read a name before they set it, so _compat is already loaded if the name is
-        # an old one.
-        assign = getattr(sys.modules.get("splitbrain._compat"), "assign", None)
-        if assign is None or not assign(self, name, value):
-            super().__setattr__(name, value)
-
-    def __delattr__(self, name: str) -> None:
-        undo = getattr(sys.modules.get("splitbrain._compat"), "undo_assignment", None)
-        if undo is None or not undo(self, name):
-            super().__delattr__(name)
-
-    def __getattr__(self, name: str) -> Any:
-        # pytest probes plugins for ``pytest_plugins``.  ``from package import module`` tries the
-        # attribute before it imports the module.
-        is_probe = name.startswith(("_", "pytest")) and name != "__all__"
-        if is_probe or PathFinder.find_spec(name, vars(self).get("__path__", [])):
-            raise AttributeError(f"module {self.__name__!r} has no attribute {name!r}")
-        return import_module("splitbrain._compat").attribute(self.__name__, name)
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return import_module, (self.__name__,)
-
-
-def _adopt(full_name: str, value: Any) -> None:
-    """If ``value`` is the named module, set its class and its submodules' to ``_Module``."""
-    if type(value) is ModuleType and value.__name__ == full_name:
-        value.__class__ = _Module
-        if "__path__" in vars(value):
-            for name in [
-                name for name in list(sys.modules) if name.startswith(f"{full_name}.")
-            ]:
-                _adopt(name, sys.modules.get(name))
-        elif full_name in _FORMER_PACKAGES:
-            value.__path__ = []
-
-
-class _OldModuleFinder:
-    """Finds old module names. It runs last, so imports of current modules never reach it."""
-
-    def find_spec(self, name: str, path: Any = None, target: Any = None) -> ModuleSpec | None:
-        if not name.startswith("splitbrain.") or name.startswith("splitbrain._"):
-            return None
-        spec: ModuleSpec | None = import_module("splitbrain._compat").find_spec(name)
-        return spec
-
-
-_adopt(__name__, sys.modules[__name__])
-sys.meta_path.append(_OldModuleFinder())

@@ -32,7 +32,6 @@ _MODULES = {name: name for name in _LISTED} | {
     "list": "listing",
     "pytest": "pytest_command",
     "operator": "kubernetes",
-    "kubernetes": "kubernetes",  # the older name of ``operator``
 }
 """Maps each command to its module in ``splitbrain.commands``."""
 
@@ -98,11 +97,6 @@ class Group(CommandGroup):
         from splitbrain.commands.shells import respond
 
         click.echo(respond(self, COMPLETE_VARIABLE, instruction))
-
-    def list_commands(self, ctx: click.Context) -> list[str]:
-        """Return the names to suggest and complete, which excludes the older ones."""
-        older_names = _MODULES.keys() - _LISTED
-        return sorted(self.commands.keys() - older_names)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the commands under their headings, with all summaries in the same column."""

@@ -147,7 +147,7 @@ def result_of(spec, kind, directory=None, *, effective=True):
     recording = StoredRun(path=directory, spec=spec, history=history, faults=schedule_of(spec))
     return RunResult(
         spec=spec, directory=directory, result=result, sentence="a verdict", operations=0,
-        seconds=history[-1].time_ns / 1e9 + 3, again="", in_memory=recording,
+        seconds=history[-1].time_ns / 1e9 + 3, repeat_command="", in_memory=recording,
     )  # fmt: skip
 
 

@@ -302,7 +302,6 @@ from collections.abc import Mapping
 import splitbrain as sb
 from splitbrain.checkers.linearizable.objects.queues import FifoQueue
 from splitbrain.checkers.linearizable.sequential_object import ANY
-from splitbrain.history.history import Frozen
 
 
 class Latch(sb.SequentialObject):
@@ -340,26 +339,7 @@ class Bounded(FifoQueue):
         return None if f == "enqueue" and len(state) == 2 else super().apply(state, f, value)
 
 
-def is_on(value):
-    return value is Frozen.TRUE
-
-
-class Markers(sb.SequentialObject):
-    def apply(self, state, f, value):
-        return (is_on(dict(value[1:])["0"]), ANY) if f == "set" else (state, state)
-
-
-class Pairs(sb.SequentialObject):
-    def apply(self, state, f, value):
-        return (dict(value[1:])["0"], ANY) if f == "set" else (state, {"0": state})
-
-
-class Texts(sb.SequentialObject):
-    def apply(self, state, f, value):
-        return (str(value) == "true", ANY) if f == "set" else (state, state)
-
-
-MODELS = {m.__name__.lower(): m for m in (Latch, Accounts, Swap, Bounded, Markers, Pairs, Texts)}
+MODELS = {m.__name__.lower(): m for m in (Latch, Accounts, Swap, Bounded)}
 """
 TRANSFER = "transfer {:amounts {0 -10, 1 10}, :strict false} -> true"
 
@@ -387,9 +367,6 @@ TRANSFER = "transfer {:amounts {0 -10, 1 10}, :strict false} -> true"
         ("swap", "cas [0 1] -> false; cas [0 1] -> true", INVALID),
         ("bounded", "enqueue true; enqueue {0 1}; drain -> [true {0 1}]", VALID),
         ("bounded", "enqueue 1; enqueue 2; enqueue 3", INVALID),
-        ("markers", "set {0 true}; get -> true; set {0 false}; get -> false", VALID),
-        ("texts", "set true; get -> true", VALID),
-        ("pairs", "set {0 7}; get -> {0 7}", VALID),
     ],
 )
 def test_custom_models_receive_plain_values(options, script, code, invoke, tmp_path):
@@ -397,6 +374,43 @@ def test_custom_models_receive_plain_values(options, script, code, invoke, tmp_p
     path = history_file(tmp_path, script)
     result = invoke("check", path, "--load", tmp_path / "mine.py", "--model", *options.split())
     assert result.exit_code == code, result.output
+
+
+MISREADING = """
+import splitbrain as sb
+from splitbrain.history.history import Frozen
+
+
+class Flag(sb.SequentialObject):
+    {member}
+
+    def apply(self, state, f, value):
+        return ({state}, sb.ANY) if f == "set" else (state, state)
+
+
+MODELS = {{"flag": Flag}}
+"""
+
+
+@pytest.mark.parametrize(
+    ("member", "state", "script", "problem"),
+    [
+        ("", 'str(value) == "true"', "set true; get -> true", "receives booleans as True"),
+        ("", "value is Frozen.TRUE", "set true; get -> true", "contains Frozen.TRUE"),
+        ("initial = True", 'int(str(state) == "true")', "set 0; get -> 1", "failed in init"),
+        ("", 'dict(value[1:])["0"]', "set {0 7}; get -> 7", "failed in step"),
+        ("def as_value(self, cents): return 0", "value", "set 1; get -> 2", "defines as_value"),
+        ("", 'int(str(value) == "true")', 'set "true"; get -> 1', None),
+    ],
+)
+def test_model_that_would_misread_its_values_is_rejected(
+    member, state, script, problem, invoke, tmp_path
+):
+    (tmp_path / "mine.py").write_text(MISREADING.format(member=member, state=state))
+    path = history_file(tmp_path, script)
+    result = invoke("check", path, "--load", tmp_path / "mine.py", "--model", "flag")
+    assert result.exit_code == (VALID if problem is None else 2), result.output
+    assert (problem or "") in " ".join(result.stderr.split())
 
 
 def test_json_object_keys_match_numeric_keys(invoke, tmp_path):

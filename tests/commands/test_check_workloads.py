@@ -279,7 +279,7 @@ def test_final_reads_can_be_marked_in_json(invoke: Invoke) -> None:
         ("bank --bug no-conflict-check", "bank"),
         ("long-fork", "long-fork --group-size 4"),
         ("queue", "total-queue --guarantee fifo"),
-        ("queue --bug no-conflict-check", "total-queue --promise fifo"),
+        ("queue --bug no-conflict-check", "total-queue --guarantee fifo"),
         ("txn-set", "set-full --linearizable"),
         ("monotonic --bug no-conflict-check", "monotonic"),
         ("write-skew", "write-skew --level snapshot-isolation"),

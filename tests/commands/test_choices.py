@@ -108,7 +108,7 @@ def test_python_chooses_a_substrate_and_keeps_the_rows_of_an_iterator() -> None:
     rows = iter([{"time_ns": 0, "f": "start-stale-messages", "parameters": parameters}])
     result = splitbrain.run("register", faults=rows, nodes=3, rate=10, time_limit=1, seed=1)
     assert [fault.f for fault in result.spec.schedule] == ["start-stale-messages"]
-    assert "--on sim" in result.again
+    assert "--on sim" in result.repeat_command
 
 
 @pytest.mark.parametrize(

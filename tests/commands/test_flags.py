@@ -109,9 +109,9 @@ def test_every_duration_option_has_the_unit_that_its_help_names() -> None:
 
 def test_options_of_plugins_and_servers_keep_their_text(tmp_path: Path) -> None:
     plugin = tmp_path / "waits.py"
-    plugin.write_text('OPTIONS = {"wait-s": "How long to wait.", "lease-s": "The lease."}')
+    plugin.write_text('OPTIONS = {"wait-s": "How long to wait."}')
     catalog = catalogs.load([str(plugin)], catalogs.builtin())
-    names = ("wait-s", "lease-s", "shop.ttl-ms", "postgres.deadlock_timeout", "memory")
+    names = ("wait-s", "shop.ttl-ms", "postgres.deadlock_timeout", "memory")
     options = dict.fromkeys(names, "256m")
     assert with_numeric_durations(options, catalog) == options
 

@@ -41,7 +41,7 @@ class Rotten(KvClient):
             return done
         return msgspec.structs.replace(done, process=99, type="maybe", error=7, value=self)
     async def open(self, node):
-        return Rotten(self._open_kv, await self._open_kv(node))
+        return Rotten(self._opener, await self._opener(node))
 
 WORKLOADS = {"mine": mine(client=Rotten)}
 """

@@ -153,14 +153,6 @@ def test_launch_never_falls_back_to_the_path(tool: Any) -> None:
     assert "empty does not contain the program tiny-server" in completed.stderr
 
 
-@pytest.mark.processes
-def test_plugin_keeps_its_own_option_named_binaries(tool: Any) -> None:
-    (tool.directory / "tiny.py").write_text(PLUGIN + 'OPTIONS = {"binaries": "Anything."}')
-    path = f"{tool.directory}/v1:{tool.environment()['PATH']}"
-    completed = run(tool, "tiny", "--option", "binaries=v2", "--time-limit", 0.5, PATH=path)
-    assert " on Tiny 1, with" in completed.stdout, completed.stderr
-
-
 @pytest.mark.parametrize(
     ("args", "code", "message"),
     [

@@ -18,7 +18,7 @@ import splitbrain
 from splitbrain.cli import main
 from splitbrain.commands.option_listing import COMMON
 from splitbrain.contracts.declarations import Timeouts
-from splitbrain.contracts.option import Option, Options, option
+from splitbrain.contracts.option import INTERNAL_NAMES, Option, Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import (
     SystemUnderTest,
@@ -27,7 +27,7 @@ from splitbrain.contracts.system import (
 )
 from splitbrain.errors import RequestError
 from splitbrain.runner.catalog import builtin, builtin_options
-from splitbrain.runner.plugins import FIRST
+from splitbrain.runner.specify import rerun_command
 
 SOURCE = Path(splitbrain.__file__).parent
 
@@ -111,14 +111,14 @@ def test_only_the_options_that_are_read_are_converted() -> None:
         _ = options.ttl_s
 
 
-def test_released_names_of_a_declaration_still_work() -> None:
+def test_a_declaration_exposes_its_fields() -> None:
     declared = Option(words="Tiers.", default="ram", whole=True, alone="none")
     assert (declared.description, declared.is_integer, declared.exclusive) == (
         "Tiers.",
         True,
         "none",
     )
-    assert declared.told() == declared.describe() == "Tiers. (ram)"
+    assert declared.describe() == "Tiers. (ram)"
 
 
 def test_programming_errors_raise_exceptions() -> None:
@@ -157,7 +157,9 @@ def list_options(*arguments: str) -> dict[str, dict[str, Any]]:
 
 def test_the_listing_has_every_option_under_its_owner() -> None:
     rows = list_options()
-    assert list(rows) == sorted(map(builtin().option_name, builtin().options))
+    assert list(rows) == sorted(
+        map(builtin().option_name, builtin().options.keys() - INTERNAL_NAMES)
+    )
     assert rows["min-response-fraction"].items() >= {
         "owner": "run", "type": "number", "minimum": 0, "maximum": 1, "default": 0.9
     }.items()  # fmt: skip
@@ -225,7 +227,6 @@ def test_each_bundled_option_has_one_complete_declaration() -> None:
                 )
             variants[name].add(declared.by_default(None))
     assert [name for name, each in variants.items() if len(each) > 1] == []
-    assert variants.keys() >= FIRST
 
 
 def reads_by_string(source: str, names: set[str]) -> Iterator[str]:
@@ -259,9 +260,18 @@ def test_no_option_is_read_by_string() -> None:
     found = [
         f"{path.relative_to(SOURCE)}: {expression}"
         for path in sorted(SOURCE.rglob("*.py"))
-        if "_compat" not in path.parts and "options" in path.read_text()
+        if "options" in path.read_text()
         if path != SOURCE / "contracts/spec.py"  # the classes of options depend on this module
         for expression in reads_by_string(path.read_text(), names)
         if not (path.as_posix().endswith(generic) and re.search(r"\bname\b", expression))
     ]
     assert not found, "read an attribute of an Options class instead:\n" + "\n".join(found)
+
+
+def test_internal_options_are_not_listed_and_are_printed_only_if_needed() -> None:
+    listed = CliRunner().invoke(main, ["list", "options", "--json"]).stdout
+    assert [name for name in INTERNAL_NAMES if name in listed] == []
+    options = {"check-client-replies": True, "sequence-variant": 3, "tried-crash-points": ""}
+    spec = TestSpec(workload="register", options=options)
+    command = rerun_command(spec, builtin().systems["minitikv"](), Path("run"))
+    assert re.findall(r"--option (\S+)", command) == ["sequence-variant=3"]

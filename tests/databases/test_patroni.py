@@ -37,7 +37,7 @@ def _installed():
 @pytest.fixture
 def run_cluster(tmp_path):
     def run(**settings):
-        return sb.run(**CLUSTER | settings, store=tmp_path)
+        return sb.run(**CLUSTER | settings, results_dir=tmp_path)
 
     return run
 

@@ -31,7 +31,7 @@ DRIVERS = {
 def run(tmp_path):
     def call(workload, **settings):
         try:
-            return sb.run(workload, on="local", store=tmp_path, seed=1, **settings)
+            return sb.run(workload, on="local", results_dir=tmp_path, seed=1, **settings)
         except NotInstalled as error:
             pytest.skip(str(error))
 

@@ -99,7 +99,9 @@ def test_faults_take_effect(row, faults, tmp_path, request):
         for at, fault in zip((1, 3), reversed(faults), strict=False)
     ]
     try:
-        run = sb.run(**settings, faults=schedule, time_limit=2.5 * len(faults), store=tmp_path)
+        run = sb.run(
+            **settings, faults=schedule, time_limit=2.5 * len(faults), results_dir=tmp_path
+        )
     except NotInstalled as error:
         pytest.skip(str(error))
     counts = run.result.checkers["earned"].stats["faults"]

@@ -9,20 +9,6 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
 PAGES = [*ROOT.glob("*.md"), *DOCS.rglob("*.md"), *(ROOT / "examples").rglob("*.md")]
-POINTERS = {
-    DOCS / "guides" / f"{name}.md"
-    for name in (
-        "client-faults",
-        "client-programs",
-        "long-runs",
-        "maelstrom",
-        "predicates",
-        "routine-operations",
-        "sql-variants",
-        "versions",
-    )
-}
-"""Released messages print these paths. The pages only link to the current ones."""
 
 
 def prose(page):
@@ -60,12 +46,12 @@ def test_links_and_anchors_resolve():
 def test_an_index_links_to_every_page():
     indexes = set(DOCS.rglob("README.md"))
     linked = {target for index in indexes for target, _ in links(index)}
-    assert set(DOCS.rglob("*.md")) - linked == {DOCS / "README.md", *POINTERS}
+    assert set(DOCS.rglob("*.md")) - linked == {DOCS / "README.md"}
 
 
 def test_the_site_navigation_lists_every_page():
     listed = re.findall(r"[\w/-]+\.md$", (ROOT / "mkdocs.yml").read_text(), flags=re.MULTILINE)
-    assert {DOCS / name for name in listed} == set(DOCS.rglob("*.md")) - POINTERS
+    assert {DOCS / name for name in listed} == set(DOCS.rglob("*.md"))
 
 
 def test_no_diagram_needs_a_script_from_the_network():
@@ -84,7 +70,6 @@ def test_source_code_refers_only_to_existing_pages():
     }
     assert names
     assert [name for name in names if not (ROOT / name).exists()] == []
-    assert [name for name in names if ROOT / name in POINTERS] == []
 
 
 def test_the_site_builds_without_warnings_and_is_searchable(tmp_path):

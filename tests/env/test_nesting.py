@@ -131,7 +131,7 @@ def test_deeply_nested_option_values_are_rejected(command: str, depth: int) -> N
 @pytest.fixture(scope="module")
 def run_directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
     store = tmp_path_factory.mktemp("store")
-    CliRunner().invoke(main, [*RUN.split(), "--store", str(store)])
+    CliRunner().invoke(main, [*RUN.split(), "--results-dir", str(store)])
     return (store / "latest").resolve()
 
 

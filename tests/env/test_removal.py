@@ -142,7 +142,7 @@ def test_prune_enters_no_mount(tmp_path, mine):
     script = f"""
         mount --bind mine {old}/data
         mount --bind other/bank store/bank
-        "$python" -m splitbrain prune --store store --keep-runs 1
+        "$python" -m splitbrain prune --results-dir store --keep-runs 1
     """
     result = in_own_namespace(script, tmp_path)
     assert "data is a mount point" in result.stdout + result.stderr

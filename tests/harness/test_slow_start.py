@@ -31,7 +31,12 @@ def run(tmp_path):
         plugin.write_text(f"SERVER, STYLE = {server!r}, 'rewrite'\n{PLUGIN}")
         settings = {"system": "one-file", "nodes": 1, "time_limit": 3, "seed": 1, "on": on}
         return sb.run(
-            "register", load=str(plugin), faults=faults, store=directory, **settings, **script
+            "register",
+            load=str(plugin),
+            faults=faults,
+            results_dir=directory,
+            **settings,
+            **script,
         )
 
     return run
@@ -67,7 +72,13 @@ def run_with_random_faults(directory, before_put, **settings):
     source = PLUGIN.replace("def put(self, key, value):", put)
     plugin = directory / "slow.py"
     plugin.write_text(f"import time\nSERVER, STYLE, PUTS = {SERVER!r}, 'rename', []\n{source}")
-    settings |= {"system": "one-file", "nodes": 1, "seed": 1, "on": "local", "store": directory}
+    settings |= {
+        "system": "one-file",
+        "nodes": 1,
+        "seed": 1,
+        "on": "local",
+        "results_dir": directory,
+    }
     return sb.run("register", load=str(plugin), **settings)
 
 

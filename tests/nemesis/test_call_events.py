@@ -20,7 +20,13 @@ def run(tmp_path):
         if faults:
             given["faults"] = tmp_path / "schedule.jsonl"
             given["faults"].write_text("\n".join(map(json.dumps, faults)))
-        defaults = {"on": "local", "time_limit": 3, "rate": 40, "seed": 1, "store": tmp_path}
+        defaults = {
+            "on": "local",
+            "time_limit": 3,
+            "rate": 40,
+            "seed": 1,
+            "results_dir": tmp_path,
+        }
         try:
             return sb.run(workload, system=system, **defaults | given)
         except NotInstalled as error:

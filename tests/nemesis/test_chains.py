@@ -20,7 +20,7 @@ def completed_faults(nemesis, **options):
         nemesis=nemesis,
         nemesis_interval=1,
         options=options,
-        store=None,
+        results_dir=None,
     )
     assert result.valid, str(result)
     return [

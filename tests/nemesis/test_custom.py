@@ -15,8 +15,6 @@ from splitbrain.checkers.bands import fault_bands
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import RunContext
 from splitbrain.errors import HarnessError, PluginError, UnknownName
-from splitbrain.nemesis.base import FaultContext
-from splitbrain.nemesis.targets import SystemFaults
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog
 from splitbrain.runner.resolve import resolve
@@ -387,37 +385,17 @@ def test_function_that_violates_its_contract_is_reported_with_its_file(
     sim(body)
 
 
-@pytest.mark.filterwarnings("error")
-@pytest.mark.parametrize(
-    "keywords",
-    [("inject", "heal", "probe"), ("hurt", "mend", "seen"), ("inject", "mend", "probe")],
-)
-async def test_new_and_old_keywords_work_without_a_warning(stand: Stand, keywords) -> None:
+async def test_functions_can_be_passed_by_keyword(stand: Stand) -> None:
     marks = Marks()
-    functions = dict(zip(keywords, (marks.inject, marks.heal, marks.probe), strict=True))
+    functions = {"inject": marks.inject, "heal": marks.heal, "probe": marks.probe}
     stand.nemesis = nemesis_of(stand.run, {"marks": splitbrain.fault("marks", **functions)})
     assert effects(await stand.start("marks", "n1")) == [True]
     assert effects(await stand.stop("marks")) == [True]
 
 
-@pytest.mark.parametrize(
-    ("new", "old"), [("inject", "hurt"), ("heal", "mend"), ("probe", "seen")]
-)
-def test_function_given_under_both_keywords_is_rejected(new: str, old: str) -> None:
-    with pytest.raises(
-        TypeError, match=f"both the {new} and {old} arguments, but {old} is only an older"
-    ):
-        splitbrain.fault("x", print, print, print, **{old: print})
-
-
 def test_missing_function_is_rejected() -> None:
     with pytest.raises(TypeError, match=r"probe must be an async function .*, not None"):
-        splitbrain.fault("x", print, print)
-
-
-async def test_run_context_is_also_available_as_world(stand: Stand) -> None:
-    injector = splitbrain.FaultInjector(FaultContext(stand.run, SystemFaults()))
-    assert injector.run is injector.world is injector.context.world is stand.run
+        splitbrain.fault("x", print, print, None)
 
 
 async def test_fault_may_define_its_own_run_method(stand: Stand) -> None:

@@ -149,9 +149,9 @@ def test_rerun_command_reproduces_the_run_byte_for_byte(tmp_path: Path) -> None:
         options={"check": "replicas"},
     )
     first = run_stored(with_draws(spec, CATALOG), CATALOG, tmp_path / "first")
-    words = shlex.split(first.again)[1:]
+    words = shlex.split(first.repeat_command)[1:]
     assert "all" not in words
-    CliRunner().invoke(main, [*words, "--store", str(tmp_path / "second")])
+    CliRunner().invoke(main, [*words, "--results-dir", str(tmp_path / "second")])
     (second,) = (tmp_path / "second" / "txn-set").iterdir()
     for name in ("history.jsonl", "faults.jsonl"):
         assert (second / name).read_bytes() == (first.directory / name).read_bytes()

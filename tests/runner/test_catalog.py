@@ -7,16 +7,13 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from splitbrain.contracts.capabilities import takes_endpoints
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
 from splitbrain.errors import PluginError, RequestError, Unsupported
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.checking.evaluation import expectation
-from splitbrain.runner.draws import with_draws
 from splitbrain.runner.faults import bundled_faults
-from splitbrain.runner.old_plugins import takes_endpoints
-from splitbrain.runner.plugins import FIRST
 from splitbrain.runner.resolve import resolve
 
 CATALOG = catalogs.builtin()
@@ -156,51 +153,31 @@ def test_system_without_the_workload_vocabulary_is_rejected(tmp_path: Path) -> N
         resolve(spec(system="logs"), catalog)
 
 
-def test_plugin_option_overrides_a_newer_builtin_option(tmp_path: Path) -> None:
-    """Built-in code never uses the value of an option that a plugin has overridden."""
-    later_options = sorted(CATALOG.options.keys() - FIRST)
-    assert "level" in later_options
-    file = tmp_path / "mine.py"
-    file.write_text(
+def test_plugin_may_list_the_builtin_options_that_it_inherits(tmp_path: Path) -> None:
+    path = tmp_path / "plug.py"
+    path.write_text(
         "import splitbrain as sb\n"
-        "from splitbrain.workloads.register import register\n"
-        f"OPTIONS = dict.fromkeys({later_options}, 'its own words')\n"
-        "ASKED = []\n"
-        "def mine(spec):\n"
-        "    ASKED.append(spec.options)\n"
-        "    options = {**spec.options, 'key-skew': 0}  # register reads this one\n"
-        "    return register(sb.TestSpec(workload=spec.workload, options=options))\n"
-        "class Mine(sb.SystemUnderTest):\n"
-        "    name = 'my-store'\n"
-        "    client = lambda address, timeout_s: None\n"
-        "    def program(self, spec, node, links): ...\n"
-        "    def validate(self, spec):\n"
-        "        ASKED.append(spec.options)\n"
-        "WORKLOADS, SYSTEMS = {'mine': mine}, {'my-store': Mine}\n"
+        "class Mine(sb.StandardOptions, owner='mine'):\n"
+        "    colour: str = sb.option('red', 'The colour.')\n"
+        "    lease_s = 7\n"
+        "OPTIONS = Mine.declarations()\n"
     )
-    catalog = catalogs.load([str(file)], CATALOG)
-    options = dict.fromkeys(later_options, "chatty")
-    for workload, system, substrate in (
-        ("mine", "minitikv", "sim"),
-        ("append", "minitikv", "sim"),
-        ("register", "my-store", "local"),
-    ):
-        plugin_spec = TestSpec(
-            workload=workload,
-            system=system,
-            substrate=substrate,
-            options=options,
-            load=(str(file),),
-        )
-        test = resolve(with_draws(plugin_spec, catalog), catalog)
-        assert options.items() <= test.spec.options.items()
-        assert test.spec.level != "chatty"
-        expectation(catalogs.parts_of(test.spec, catalog))
-    options_seen = catalog.workloads["mine"].__globals__["ASKED"]
-    assert options_seen
-    assert all(options.items() <= plugin_options.items() for plugin_options in options_seen)
-    with pytest.raises(RequestError, match="invalid value chatty for option retry"):
-        resolve(spec(options={"retry": "chatty"}), CATALOG)
+    assert catalogs.load([str(path)], CATALOG).plugin_options == {"colour"}
+
+
+def test_system_that_is_not_a_system_under_test_is_rejected(tmp_path: Path) -> None:
+    path = tmp_path / "plug.py"
+    path.write_text(
+        "class Duck:\n"
+        "    name, vocabularies = 'duck', frozenset({'kv'})\n"
+        "    async def start(self, spec, testbed): ...\n"
+        "SYSTEMS = {'duck': Duck}\n"
+    )
+    catalog = catalogs.load([str(path)], CATALOG)
+    with pytest.raises(RequestError, match=r"Duck .*plug.py.* is not a system. Derive"):
+        resolve(spec(system="duck"), catalog)
+    with pytest.raises(RequestError, match="is not a system"):
+        catalogs.standalone_systems(catalog)
 
 
 def test_loading_a_plugin_does_not_modify_the_original_catalog(tmp_path: Path) -> None:
@@ -229,6 +206,21 @@ def test_loading_a_plugin_does_not_modify_the_original_catalog(tmp_path: Path) -
         ("WORKLOADS = {'latest': print}\n", 1, "invalid name 'latest' in WORKLOADS"),
         ("WORKLOADS = {3: print}\n", 1, "invalid name 3 in WORKLOADS"),
         ("\nNEMESES = {'mine': print}\n", 2, "NEMESES['mine'] is not a fault"),
+        (
+            "class Family:\n    faults = frozenset({'x'})\nNEMESES = {'x': Family}\n",
+            3,
+            "NEMESES['x'] is not a fault",
+        ),
+        (
+            "import splitbrain as sb\nsb.fault('x', hurt=print, mend=print, seen=print)\n",
+            2,
+            "unexpected keyword argument 'hurt'",
+        ),
+        ("import splitbrain as sb\nclass A(sb.ProgramSystem): ...\n", 2, "'ProgramSystem'"),
+        ("import splitbrain as sb\nsb.bundled('system', 'etcd')\n", 2, "kind 'system'"),
+        ("\nOPTIONS = {'level': 'Mine.'}\n", 2, "'level', which is the name of a built-in"),
+        ("OPTIONS = {'attempts': 'Mine.'}\n", 1, "'attempts', which is the name of a built-in"),
+        ("OPTIONS = {'replicas': 'Mine.'}\n", 1, "'replicas', which is the name of a built-in"),
     ],
 )
 def test_plugin_error_names_the_file_and_line(

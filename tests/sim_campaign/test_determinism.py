@@ -26,7 +26,15 @@ COMMAND = "run append --on sim --nemesis all --time-limit 8 --seed 2 --option tx
 def run_command(store: Path, objects: int, hash_seed: str) -> dict[str, str]:
     """Run ``splitbrain run`` from the command line, and return the hashes of its files."""
     completed = subprocess.run(
-        [sys.executable, "-c", PROGRAM, str(objects), *COMMAND.split(), "--store", str(store)],
+        [
+            sys.executable,
+            "-c",
+            PROGRAM,
+            str(objects),
+            *COMMAND.split(),
+            "--results-dir",
+            str(store),
+        ],
         env={**os.environ, "PYTHONHASHSEED": hash_seed},
         capture_output=True,
         text=True,

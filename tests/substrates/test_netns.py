@@ -28,7 +28,8 @@ def test_a_killed_run_leaves_no_namespace(tmp_path, state_home) -> None:
     make_case("netns", tmp_path)  # skips the test if namespaces are unavailable
     before = client_interfaces()
     arguments = (
-        "run register --on netns --nodes 3 --time-limit 60 --nemesis none --seed 1 --store"
+        "run register --on netns --nodes 3 --time-limit 60 --nemesis none --seed 1 "
+        "--results-dir"
     )
     run = subprocess.Popen(
         [sys.executable, "-m", "splitbrain", *arguments.split(), str(tmp_path / "store")],

@@ -35,7 +35,7 @@ def test_the_base_classes_stay_small():
 def test_no_code_probes_a_system_for_an_attribute():
     probe = re.compile(r"\b(?:get|has)attr\(\s*[^,\n]*(?:system|running|deployment)\b.*?,\s*\"")
     source = Path(sb.__file__).parent
-    files = (path for path in source.rglob("*.py") if "_compat" not in path.parts)
+    files = source.rglob("*.py")
     assert [match for path in files for match in probe.findall(path.read_text())] == []
 
 
@@ -291,13 +291,11 @@ def test_inherited_options_and_released_settings_are_accepted(system, options):
 @pytest.mark.parametrize(
     ("system", "deployment", "advice"),
     [
-        ({"fault_model": {}}, {}, "Define faults = FaultModel"),
         ({"fault": sb.FaultModel()}, {}, "Define faults,"),
         ({"faults": [sb.Fault.KILL]}, {}, "must set faults to"),
         ({"is_ready": lambda self, node: True}, {}, "method of its Deployment"),
         ({"server": sb.Server(ports="peer")}, {}, "must set ports to a tuple"),
         ({"client": None}, {}, "must define the attribute client"),
-        ({}, {"leads": lambda self, node: True}, "Define is_leader"),
         ({}, {"server_versions": lambda self: []}, "Define server_version,"),
         ({}, {"members": lambda self, run, node: []}, r"members the parameters \(self, node\)"),
         ({}, {"launch": lambda self, start: None}, "launch with async def"),

@@ -65,7 +65,7 @@ def stack(client=Log, level="at-least-once", env={}, **others):  # noqa: B006
 
 @pytest.fixture
 def run(tmp_path):
-    defaults = {"on": "local", "time_limit": 4, "rate": 40, "seed": 1, "store": tmp_path}
+    defaults = {"on": "local", "time_limit": 4, "rate": 40, "seed": 1, "results_dir": tmp_path}
     return lambda system, **given: sb.run("queue", system=system, **defaults | given)
 
 

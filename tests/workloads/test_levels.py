@@ -163,6 +163,6 @@ def test_a_level_that_a_workload_cannot_decide_is_unknown():
     assert check(skewed, model="bank", total=60, level="update-atomic").reason == "undecided"
     for level, reason in [("serializable", "undecided"), ("snapshot-isolation", None)]:
         result = splitbrain.run(
-            "txn-kv", on="sim", time_limit=1, seed=1, level=level, store=None
+            "txn-kv", on="sim", time_limit=1, seed=1, level=level, results_dir=None
         )
         assert result.reason == reason

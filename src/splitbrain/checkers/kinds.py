@@ -1,4 +1,4 @@
-"""The ranking of anomaly kinds by harm, their synonyms, and their former names.
+"""The ranking of anomaly kinds by harm, and their synonyms.
 
 The loss of acknowledged data ranks first.  Wrong data follows, then outdated data, and finally what
 no client observed.  Where the harm is similar, a kind ranks above those that it can cause.  For
@@ -270,30 +270,3 @@ def _base_kind(kind: str) -> str:
 def is_ranked(kind: str) -> bool:
     """Return whether a kind is ranked explicitly, unlike those that plugins and systems declare."""
     return kind in _RANKS
-
-
-_NEW_KINDS: Final[Mapping[str, frozenset[str]]] = {
-    "phantom-read": frozenset({"garbage-read"}),
-    "phantom-value": frozenset({"garbage-read", "failed-write-visible", "future-read"}),
-    "phantom-element": frozenset({"failed-write-visible", "future-read"}),
-    "read-from-future": frozenset({"future-read"}),
-    "aborted-read": frozenset({"failed-write-visible"}),
-    "stale-read": frozenset({"commit-below-read"}),
-    "lost-write": frozenset({"stale-read"}),
-    "snapshot-changed": frozenset({"commit-below-read", "stale-read"}),
-    "commit-order": frozenset({"duplicate-commit-ts", "lost-update", "write-overlap"}),
-    "commit-not-durable": frozenset({"lost-write", "half-transaction"}),
-}
-"""Maps each former name, which drill files may still use, to the current kinds that it covered."""
-
-
-def matches_expected(expected: Collection[str], observed: Collection[str]) -> bool:
-    """Return whether any observed kind is expected, under its current or its former name.
-
-    >>> matches_expected(["phantom-read"], ["garbage-read"])
-    True
-    >>> matches_expected(["stale-read"], ["lost-write"])
-    False
-    """
-    kinds = set(expected).union(*(_NEW_KINDS.get(kind, ()) for kind in expected))
-    return not kinds.isdisjoint(observed)

@@ -26,7 +26,6 @@ from splitbrain.commands.flags import (
     SECONDS,
     VERBOSE,
     Duration,
-    RenamedOption,
     reject_overwrite,
 )
 from splitbrain.commands.help import VERDICT_EXIT_CODES, Command
@@ -160,8 +159,6 @@ TALLY_ABOVE = 10
 )
 @click.option(
     "--guarantee",
-    cls=RenamedOption,
-    old_flag="--promise",
     type=click.Choice(get_args(Guarantee)),
     metavar="NAME",
     help="Guarantee to check. For the total-queue model: at-least-once, "

@@ -57,10 +57,13 @@ def levels(_context: click.Context, _parameter: click.Parameter, text: str) -> l
 
 def options(_context: click.Context, _parameter: click.Parameter, text: str) -> list[str]:
     """Complete the name in ``NAME=VALUE``, and then the value if the option has fixed choices."""
+    from splitbrain.contracts.option import INTERNAL_NAMES
+
     catalog = _catalog()
     name, equals, value = text.partition("=")
     if not equals:
-        return _matches((f"{catalog.option_name(key)}=" for key in catalog.options), name)
+        keys = (key for key in catalog.options if key not in INTERNAL_NAMES)
+        return _matches((f"{catalog.option_name(key)}=" for key in keys), name)
     option = catalog.options.get(catalog.option_key(name))
     if option is None:
         return []

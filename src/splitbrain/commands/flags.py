@@ -78,18 +78,6 @@ class Duration(NumberRange):
         return super()._describe_range()
 
 
-class RenamedOption(click.Option):
-    """An option with a value that also accepts its old flag, which the help does not show."""
-
-    def __init__(self, *arguments: Any, old_flag: str, **keywords: Any) -> None:
-        super().__init__(*arguments, **keywords)
-        self.old_flag = old_flag
-
-    def add_to_parser(self, parser: Any, ctx: click.Context) -> None:
-        super().add_to_parser(parser, ctx)
-        parser.add_option(obj=self, opts=[self.old_flag], dest=self.name)
-
-
 POSITIVE = NumberRange(min=0, min_open=True)
 SECONDS = Duration("s", min=0, min_open=True)
 MINUTES = Duration("m", min=0, min_open=True)
@@ -202,8 +190,6 @@ RUN = click.argument("run", metavar="RUN", type=click.Path(path_type=Path))
 STORE = click.option(
     "--results-dir",
     "store",
-    cls=RenamedOption,
-    old_flag="--store",
     type=DIRECTORY,
     metavar="DIR",
     default=Path("store"),

@@ -43,8 +43,6 @@ KINDS = (
     "drills",
     "experiments",
 )
-_OLD_KINDS = {"nemeses": "faults", "places": "coverage-points", "moments": "trigger-points"}
-"""Older names that are still accepted. JSON output uses the name that was given as its key."""
 
 FIELDS = ("name", "description")
 BUG_FIELDS = ("name", "id", "found", "anomalies", "command")
@@ -117,8 +115,8 @@ def command(
         raise RequestError("--system applies only to 'list options'; remove it")
     if show_all and kind != "options":
         raise RequestError("--all applies only to 'list options'; remove it")
-    if _OLD_KINDS.get(kind, kind) == "coverage-points":
-        _print_coverage(rows, directory, catalog, json_key=kind if as_json else None)
+    if kind == "coverage-points":
+        _print_coverage(rows, directory, catalog, as_json=as_json)
         return
     if directory is not None:
         raise RequestError("--directory applies only to 'list coverage-points'; remove it")
@@ -128,8 +126,8 @@ def command(
     if kind == "sequences":
         _print_sequences(rows, catalog, as_json=as_json)
         return
-    if _OLD_KINDS.get(kind, kind) == "faults":
-        _print_faults(rows, json_key=kind if as_json else None)
+    if kind == "faults":
+        _print_faults(rows, as_json=as_json)
         return
     if as_json:
         click.echo(json.dumps({kind: _entries(rows, BUG_FIELDS if kind == "bugs" else FIELDS)}))
@@ -156,13 +154,13 @@ def _print_rows(rows: Sequence[tuple[str, ...]]) -> None:
         click.echo(f"{row[0]:{width}}  {row[1]}".rstrip())
 
 
-def _print_faults(rows: Sequence[tuple[str, ...]], *, json_key: str | None) -> None:
+def _print_faults(rows: Sequence[tuple[str, ...]], *, as_json: bool) -> None:
     """The faults of sweeps are listed apart, because a name such as ``kill`` occurs in both."""
     from splitbrain.campaigns.sweep.fault_list import DESCRIPTIONS
 
     sweep_rows = list(DESCRIPTIONS.items())
-    if json_key is not None:
-        click.echo(json.dumps({json_key: _entries(rows), "sweep_faults": _entries(sweep_rows)}))
+    if as_json:
+        click.echo(json.dumps({"faults": _entries(rows), "sweep_faults": _entries(sweep_rows)}))
         return
     _print_rows(rows)
     click.echo("\nThe faults of 'splitbrain sweep', each of which strikes one call:")
@@ -215,11 +213,7 @@ def needs_text(sequence: FaultSequence) -> str:
 
 
 def _print_coverage(
-    rows: Sequence[tuple[str, ...]],
-    directory: Path | None,
-    catalog: Catalog,
-    *,
-    json_key: str | None,
+    rows: Sequence[tuple[str, ...]], directory: Path | None, catalog: Catalog, *, as_json: bool
 ) -> None:
     """Print the coverage points and, if hunts have run, how many runs reached each one."""
     from splitbrain.campaigns.hunt.tracking.records import Records, coverage
@@ -231,7 +225,7 @@ def _print_coverage(
         )
     knowledge = records.read()
     points = {point.name: point for point in coverage(knowledge, catalog)}
-    if json_key is not None:
+    if as_json:
         entries = [
             {
                 "name": name,
@@ -242,7 +236,9 @@ def _print_coverage(
         ]
         never_reached = [name for name, point in points.items() if point.is_missed]
         click.echo(
-            json.dumps({json_key: entries, "never_reached": never_reached if points else None})
+            json.dumps(
+                {"coverage-points": entries, "never_reached": never_reached if points else None}
+            )
         )
         return
     width = max((len(name) for name, _ in rows), default=0)
@@ -267,9 +263,8 @@ def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
     from splitbrain.commands.option_listing import entries
     from splitbrain.contracts.discovery import Table
     from splitbrain.contracts.instrumented import instruments_of
-    from splitbrain.runner.old_plugins import current_system
+    from splitbrain.runner.catalog import standalone_systems
 
-    kind = _OLD_KINDS.get(kind, kind)
     if kind not in KINDS:
         raise UnknownName("list kind", kind, KINDS)
     if kind == "bugs":
@@ -281,8 +276,8 @@ def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
                 ", ".join(bug.anomalies),
                 bug_command(bug),
             )
-            for name in sorted(catalog.systems)
-            for bug in _bugs(current_system(catalog.systems[name]()))
+            for system in standalone_systems(catalog)
+            for bug in _bugs(system)
         ]
     if kind == "anomalies":
         from splitbrain.checkers.kind_descriptions import DESCRIPTIONS
@@ -297,20 +292,20 @@ def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
         events = EVENTS if kind == "trigger-points" else {}
         return [(name, f"event: {text}") for name, text in events.items()] + [
             (point.name, _description(point))
-            for make in catalog.systems.values()
-            for point in instruments_of(current_system(make())).places.values()
-            if point.moment or kind == "coverage-points"
+            for system in standalone_systems(catalog)
+            for point in instruments_of(system).places.values()
+            if point.trigger or kind == "coverage-points"
         ]
     if kind in ("drills", "experiments"):
         return [*shipped(kind).items()]
     if kind == "options":
         return sorted((entry.name, entry.option.describe()) for entry in entries(catalog))
     if kind == "faults":
-        from splitbrain.runner.faults import described_faults, plugin_faults  # loads asyncio
+        from splitbrain.runner.faults import described_faults  # loads asyncio
 
         faults = {
             **described_faults(catalog.systems).nemeses,
-            **plugin_faults(catalog.families),
+            **catalog.families,
         }
         return [(name, each.description or summary_of(each)) for name, each in faults.items()]
     if kind == "sequences":

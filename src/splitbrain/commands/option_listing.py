@@ -10,11 +10,10 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.contracts.discovery import Table
-from splitbrain.contracts.option import Option
+from splitbrain.contracts.option import INTERNAL_NAMES, Option
 from splitbrain.contracts.settings import SETTINGS
 from splitbrain.errors import UnknownName
 from splitbrain.runner.catalog import Catalog, builtin_options
-from splitbrain.runner.old_plugins import base_classes
 
 _TYPE_NAMES = {bool: "boolean", int: "integer", float: "number", str: "text", tuple: "list"}
 
@@ -73,7 +72,7 @@ class Entry(msgspec.Struct, frozen=True):
 
 
 def entries(catalog: Catalog, system: str | None = None) -> list[Entry]:
-    """Return all options, or only those that apply to ``system``. General options come first."""
+    """Return the public options, or those that apply to ``system``. General options come first."""
     declarations = defaultdict[str, list[Option]](list)
     packages = defaultdict[str, set[str]](set)
     for module, options in builtin_options().by_module().items():
@@ -87,6 +86,8 @@ def entries(catalog: Catalog, system: str | None = None) -> list[Entry]:
 
     found = []
     for name in dict.fromkeys([*declarations, *catalog.options]):
+        if name in INTERNAL_NAMES:
+            continue
         option = catalog.options[name]
         if option not in declarations[name]:
             own = msgspec.structs.replace(option, owner=option.owner or "plugins")
@@ -105,7 +106,7 @@ def entries(catalog: Catalog, system: str | None = None) -> list[Entry]:
     names = {system}.union(
         *(
             systems_of[_package_of(base.__module__.removeprefix("splitbrain."))]
-            for base in base_classes(catalog.systems[system])
+            for base in getattr(catalog.systems[system], "__mro__", ())
         )
     )
     return [entry for entry in found if not entry.systems or names.intersection(entry.systems)]

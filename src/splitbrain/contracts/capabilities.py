@@ -17,7 +17,7 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.routine import Routine, deployment_routines
 from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import SystemUnderTest, has_program
+from splitbrain.contracts.system import SystemUnderTest, has_program, is_description
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
@@ -96,3 +96,8 @@ def routines_of(system: SystemUnderTest) -> Mapping[str, Routine]:
 
 def client_nodes_of(system: SystemUnderTest, spec: TestSpec) -> Sequence[str]:
     return system.client_nodes(spec) if isinstance(system, SelfManaged) else spec.nodes
+
+
+def takes_endpoints(factory: object) -> bool:
+    """Return whether an entry of ``SYSTEMS`` is known to support ``--endpoints``."""
+    return is_description(factory) and capabilities_of(factory).takes_endpoints

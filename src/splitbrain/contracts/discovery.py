@@ -9,7 +9,6 @@ requested with any system.
 from __future__ import annotations
 
 import pkgutil
-import sys
 from collections.abc import Iterable, Iterator, Mapping
 from functools import cache
 from importlib import import_module
@@ -23,6 +22,11 @@ ON_DEMAND: Final = ("systems.minitikv", "systems.tikv")
 
 Their ``__init__`` files import nothing. ``SYSTEMS`` and ``OPTIONS`` are in their ``system`` module.
 """
+
+
+def is_bundled(definition: object) -> bool:
+    """Return whether a class or function is part of splitbrain."""
+    return str(getattr(definition, "__module__", "")).startswith("splitbrain.")
 
 
 class Table(Mapping[str, T]):
@@ -42,7 +46,6 @@ class Table(Mapping[str, T]):
         self._packages = packages
         self._found: dict[str, T] = {}
         self._missing: set[str] = set()
-        self._imported: dict[tuple[str, ...], Mapping[str, Mapping[str, T]]] = {}
 
     def __getitem__(self, name: str) -> T:
         if name not in self._found and name not in self._missing:
@@ -68,19 +71,6 @@ class Table(Mapping[str, T]):
         """Return the shared entries and those of ``system``, without importing other systems."""
         modules = self._modules(each for each in _systems() if _title(each) == system)
         return {name: entry for each in modules for name, entry in self._entries(each).items()}
-
-    def imported(self) -> Mapping[str, Mapping[str, T]]:
-        """Return ``by_module`` without the ``ON_DEMAND`` systems that are not yet imported."""
-        systems = tuple(
-            system
-            for system in _systems()
-            if system not in ON_DEMAND or f"splitbrain.{system}" in sys.modules
-        )
-        if systems not in self._imported:
-            self._imported[systems] = {
-                module: self._entries(module) for module in self._modules(systems)
-            }
-        return self._imported[systems]
 
     def _namesakes(self, name: str) -> Iterable[str]:
         """Return the modules to search first: most entries are in a module of the same name."""

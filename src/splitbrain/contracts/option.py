@@ -58,6 +58,11 @@ STANDARD_NAMES: Final[Mapping[str, str]] = {
 Users can write either name; see ``Catalog.stored_options``.
 """
 
+INTERNAL_NAMES: Final = frozenset(
+    {"check-client-replies", "sequence-variant", "tried-crash-points"}
+)
+"""The options that splitbrain's own commands set. They are accepted, but not listed."""
+
 _BOOLEANS: Final = {
     **dict.fromkeys(("true", "yes", "on", "1"), True),
     **dict.fromkeys(("false", "no", "off", "0"), False),
@@ -140,8 +145,6 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
         """
         default = self.default_text()
         return f"{self.description} ({default})" if default else self.description
-
-    told = describe  # the name in the first release
 
     def default_text(self) -> str:
         """Return the default as it is written on the command line, or "" if there is none."""
@@ -264,11 +267,7 @@ def option(
 
 
 class _Attribute:
-    """The descriptor behind an option attribute.
-
-    The value is converted on first access. Until then it may have any type, because a plugin may
-    have declared a different option with the same name.
-    """
+    """The descriptor behind an option attribute. The value is converted on first access."""
 
     def __init__(self, declared: Option) -> None:
         self.declared = declared

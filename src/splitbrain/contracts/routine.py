@@ -161,9 +161,7 @@ def takes(method: Any, count: int) -> bool:
 
 
 def _check_parameters(method: Any, name: str, parameters: tuple[str, ...]) -> None:
-    # In earlier releases, these were methods of the system, and also took the run or its parts.
-    extra = 2 if name == "initialize" else 1
-    if not (takes(method, len(parameters)) or takes(method, len(parameters) + extra)):
+    if not takes(method, len(parameters)):
         raise TypeError(
             f"{name} must be a method with the parameters ({', '.join(('self', *parameters))})"
         )

@@ -12,7 +12,6 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.contracts.option_values import milliseconds_by_node
 from splitbrain.contracts.substrate_traits import Traits, traits_of
 
 FORMAT = 1
@@ -110,8 +109,8 @@ class TestSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             workload derives the level from the test's options.
         timestamps: whether the system reports the timestamps of transactions. It is filled in when
             the system is resolved.
-        shadowed_options: the built-in options whose names a plugin uses for its own. It is filled
-            in when the plugins are loaded.
+        shadowed_options: in a stored run, the built-in options whose names its plugin used for its
+            own. It is empty in a new test, because such a plugin is rejected.
         file_options: the options that the system file set when the test was created, so that a
             later run can take them from the changed file.
     """
@@ -183,12 +182,3 @@ class TestSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         if not self.shadowed_options:
             return self.options
         return {k: v for k, v in self.options.items() if k not in self.shadowed_options}
-
-    # Only plugins of earlier releases use the remaining members.
-
-    @property
-    def driven(self) -> bool:
-        return self.vocabulary == "txn" or "pd" in self.options
-
-    def per_node(self, option: str) -> Mapping[str, float]:
-        return milliseconds_by_node(option, str(self.options.get(option, "")), self.nodes)

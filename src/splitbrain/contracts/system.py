@@ -7,7 +7,7 @@ import re
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from types import MappingProxyType
-from typing import Any, Final, Protocol, runtime_checkable
+from typing import Any, Final, Protocol, TypeGuard, runtime_checkable
 
 import msgspec
 
@@ -225,3 +225,8 @@ def longest_op_timeout_s(system: SystemUnderTest, spec: TestSpec) -> float:
     """
     least_s = RunOptions.of(spec).op_timeout or 2 * election_s_of(system, spec)
     return max(least_s, op_timeout_of(system, spec))
+
+
+def is_description(factory: object) -> TypeGuard[type[SystemUnderTest]]:
+    """Return whether an entry of ``SYSTEMS`` is a system's class, and not a function or a stack."""
+    return isinstance(factory, type) and issubclass(factory, SystemUnderTest)

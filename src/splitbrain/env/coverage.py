@@ -124,7 +124,6 @@ class CoveragePoint:
         prevented: the reason why the system's own nodes and clients never reach the point, for
             example because the code is a redundant check or serves only other clients. ``hunt``
             does not expect to reach such a point.
-        moment: an older name for ``trigger``.
     """
 
     __slots__ = ("description", "halfway", "name", "prevented", "trigger")
@@ -137,20 +136,10 @@ class CoveragePoint:
         trigger: bool = False,
         halfway: bool = False,
         prevented: str = "",
-        moment: bool = False,
     ) -> None:
         self.name, self.description = name, description
-        self.trigger = trigger or moment or halfway
+        self.trigger = trigger or halfway
         self.halfway, self.prevented = halfway, prevented
-
-    @property
-    def moment(self) -> bool:
-        """An older name for ``trigger``."""
-        return self.trigger
-
-    @moment.setter
-    def moment(self, value: bool) -> None:
-        self.trigger = value
 
     def reached(self) -> None:
         """Record that the current node has reached this point.

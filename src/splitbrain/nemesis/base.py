@@ -76,8 +76,7 @@ class FaultInjector:
         options_type: the class that declares the fault's options. The fault's module must also list
             them in ``OPTIONS``.
         options: the values of those options in this run.
-        run: the running test, with its ``spec``, its ``testbed`` and the ``running`` system. It is
-            also available under the older name ``world``.
+        run: the running test, with its ``spec``, its ``testbed`` and the ``running`` system.
         harm: what this fault does that can hide the effects of other faults, such as killing a
             node.
         first_alone: whether other faults tend to hide the effect of this one. If so, and faults are
@@ -135,7 +134,6 @@ class FaultInjector:
 
     def __init__(self, context: FaultContext) -> None:
         self.context = context
-        self.world = context.run
         self.ledger = context.ledger
         self.options = self.options_type.of(context.run.spec)
 
@@ -322,7 +320,7 @@ class FaultContext:
     def __init__(
         self, run: RunContext, system: SystemFaults, ledger: Ledger | None = None
     ) -> None:
-        self.run = self.world = run  # plugins may use the older name
+        self.run = run
         self.system = system
         self.ledger = ledger or Ledger()
         self._instances: dict[Callable[[FaultContext], Any], Any] = {}

@@ -46,24 +46,19 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 
 def fault(
     name: str,
-    inject: Action | None = None,
-    heal: Action | None = None,
-    probe: Observe | None = None,
+    inject: Action,
+    heal: Action,
+    probe: Observe,
     *,
     kind: Fault | None = None,
     wording: FaultWording | None = None,
-    hurt: Action | None = None,
-    mend: Action | None = None,
-    seen: Observe | None = None,
 ) -> type[FaultInjector]:
     """Define a custom node fault from three async functions.
 
     To make the fault available, add the result of ``fault()`` to the ``NEMESES`` dictionary of a
     plugin file that you pass to ``--load``. The functions ``inject``, ``heal`` and ``probe`` are
     each called with the arguments ``(run, node)``. ``run`` is the running test, which provides
-    ``run.testbed`` and ``run.spec``, and ``node`` is a node name such as ``"n1"``. The older
-    keywords ``hurt``, ``mend`` and ``seen`` are accepted as aliases for ``inject``, ``heal`` and
-    ``probe``.
+    ``run.testbed`` and ``run.spec``, and ``node`` is a node name such as ``"n1"``.
 
     Args:
         name: the name of the fault. Its operations are called ``start-NAME`` and ``stop-NAME``.
@@ -78,8 +73,7 @@ def fault(
 
     Raises:
         ValueError: the name is malformed, or is reserved for a built-in fault.
-        TypeError: a function is missing, is given under both of its keywords, or cannot be called
-            with ``(run, node)``.
+        TypeError: a function cannot be called with ``(run, node)``.
     """
     if not isinstance(name, str) or not _NAME.fullmatch(name):
         raise ValueError(
@@ -88,36 +82,22 @@ def fault(
         )
     if name in RESERVED_NAMES:
         raise ValueError(f"{name!r} is the name of a built-in fault. Choose a different name")
-    functions: dict[str, Any] = {}
-    old_attributes = {}
-    for function_name, function, old_name, old_function in (
-        ("inject", inject, "hurt", hurt),
-        ("heal", heal, "mend", mend),
-        ("probe", probe, "seen", seen),
-    ):
-        if function is not None and old_function is not None:
-            raise TypeError(
-                f"fault {name!r} was given both the {function_name} and {old_name} arguments, "
-                f"but {old_name} is only an older name for {function_name}. Pass only "
-                f"{function_name}"
-            )
-        function = old_function if function is None else function
+    functions = {"inject": inject, "heal": heal, "probe": probe}
+    for function_name, function in functions.items():
         if not _takes_run_and_node(function):
             raise TypeError(
                 f"fault {name!r}: {function_name} must be an async function that takes (run, "
                 f"node), not {short_repr(function)}"
             )
-        functions[function_name] = function
-        old_attributes[old_name] = staticmethod(functions[function_name])
     attributes = {
         "name": name,
         "description": "A custom fault that is defined by a plugin.",
         "wording": wording,
         "kind": kind,
         "functions": functions,
-        "inner": staticmethod(functions["inject"]),
+        "inner": staticmethod(inject),
     }
-    return type(name, (FunctionFault,), attributes | old_attributes)
+    return type(name, (FunctionFault,), attributes)
 
 
 def _takes_run_and_node(function: Any) -> bool:
@@ -141,14 +121,6 @@ class FunctionFault(FaultInjector):
     """The ``inject``, ``heal`` and ``probe`` functions, by name."""
     inner: Action
     """The function whose file and line identify the fault in error messages."""
-
-    def __new__(cls, context: Any = None, *arguments: Any, **keywords: Any) -> Any:
-        """If a legacy caller passes a ``RunContext``, return a ``_compat`` family instead."""
-        if isinstance(context, FaultContext):
-            return super().__new__(cls)
-        from splitbrain._compat.families import OwnFamily
-
-        return OwnFamily(keywords.pop("world", context), cls, *arguments, **keywords)
 
     def __init__(self, context: FaultContext) -> None:
         super().__init__(context)

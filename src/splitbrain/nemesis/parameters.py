@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final
 
-from splitbrain.env.plugin_attributes import is_bundled
+from splitbrain.contracts.discovery import is_bundled
 from splitbrain.errors import UnknownName
 from splitbrain.nemesis.base import FaultInjector
 from splitbrain.nemesis.triggers.points import TRIGGER_PARAMETERS

@@ -86,7 +86,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="directory in which runs are stored (default: the splitbrain_results_dir ini "
         "setting, or store)",
     )
-    group.addoption("--splitbrain-store", dest="splitbrain_results_dir", help=argparse.SUPPRESS)
     group.addoption(
         "--splitbrain-repeat",
         metavar="N",
@@ -167,7 +166,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "splitbrain_results_dir", "directory in which runs are stored (default: store)"
     )
     parser.addini("splitbrain_sweep", "the default SERVERS of --splitbrain-sweep")
-    parser.addini("splitbrain_store", "older name of splitbrain_results_dir", default="store")
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
@@ -412,7 +410,7 @@ def results_directory(config: pytest.Config) -> Path:
     )
     if directory is not None:
         return Path(config.invocation_params.dir, directory)
-    directory = config.getini("splitbrain_results_dir") or config.getini("splitbrain_store")
+    directory = config.getini("splitbrain_results_dir") or "store"
     return Path(config.rootpath, directory)
 
 

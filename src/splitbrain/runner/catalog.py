@@ -42,12 +42,12 @@ from splitbrain.errors import (
     SplitbrainError,
     UnknownName,
     Unsupported,
+    describe_origin,
 )
 from splitbrain.runner.platforms import substrate_problem
 from splitbrain.runner.plugins import (
-    FIRST,
     Factory,
-    as_option,
+    definition_line,
     error_line,
     load_module,
     model_checker,
@@ -92,7 +92,6 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
         nemeses: the fault kinds of each nemesis. The substrate must support at least one of them,
             unless the set is empty.
         families: the nemeses defined by plugins.
-        overridden_options: the plugin options that are hidden from built-in objects.
         loaded: the paths of the plugin files.
         modules: the modules of the plugin files, by name.
         plugin_options: the names of all options that plugins declare.
@@ -108,7 +107,6 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
     options: Mapping[str, Option]
     families: Mapping[str, Any] = {}
     sequences: Mapping[str, Any] = {}
-    overridden_options: frozenset[str] = frozenset()
     loaded: tuple[str, ...] = ()
     modules: Mapping[str, ModuleType] = {}
     plugin_options: frozenset[str] = frozenset()
@@ -153,12 +151,8 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
             raise Unsupported(problem)
 
     def option_name(self, key: str) -> str:
-        """Return the documented name of the option that specs store under ``key``.
-
-        An option keeps its key as its name if a plugin has taken over either of the two.
-        """
-        name = STANDARD_NAMES.get(key, key)
-        return key if name in self.plugin_options or key in self.overridden_options else name
+        """Return the documented name of the option that specs store under ``key``."""
+        return STANDARD_NAMES.get(key, key)
 
     def option_key(self, name: str) -> str:
         """Return the key under which specs store an option, given any of its names.
@@ -166,12 +160,11 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
         >>> builtin().option_key("postgres.fsync"), builtin().option_key("postgres.wal_level")
         ('fsync', 'postgres.wal_level')
         """
-        from splitbrain.contracts.system import declares_option
-        from splitbrain.runner.old_plugins import is_description
+        from splitbrain.contracts.system import declares_option, is_description
 
         system, _, short = name.partition(".")
         # Stored runs have the options of the bundled systems without their namespace.
-        if short and system in self.systems and self.plugin_options.isdisjoint((name, short)):
+        if short and system in self.systems:
             factory = self.systems[system]
             if is_description(factory) and declares_option(factory, self.option_key(short)):
                 name = short
@@ -194,26 +187,6 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
                     f"remove '{key}'"
                 )
         return {self.option_key(name): value for name, value in options.items()}
-
-    def scoped(self, spec: TestSpec) -> TestSpec:
-        """Fill in ``shadowed_options``, which hides a plugin's options from all built-in code."""
-        if not self.overridden_options:
-            return spec
-        # The lookups import the test's packages, which declare their options.
-        _ = spec.system in self.systems, spec.workload in self.workloads
-        # A plugin that builds on a bundled system or workload may repeat that one's options.
-        shared: tuple[str, ...] = ()
-        if spec.system in self.plugin_systems:
-            shared += ("systems.",)
-        if spec.workload in self.plugin_workloads:
-            shared += ("workloads.",)
-        names = {
-            name
-            for module, declared in builtin_options().imported().items()
-            for name in self.overridden_options.intersection(declared)
-            if not module.startswith(shared) or name in _NEWER_SYSTEM_OPTIONS
-        }
-        return msgspec.structs.replace(spec, shadowed_options=tuple(sorted(names)))
 
 
 def builtin() -> Catalog:
@@ -241,13 +214,10 @@ def _bundled_kinds() -> Mapping[str, frozenset[Fault]]:
     return {name: fault.kinds for name, fault in nemeses.items()}
 
 
-def bundled(
-    kind: Literal["workload", "checker", "model", "database", "system"], name: str
-) -> Any:
+def bundled(kind: Literal["workload", "checker", "model", "database"], name: str) -> Any:
     """Look up a built-in workload, checker, model or database, so that a plugin can extend it.
 
-    A ``database`` is a subclass of ``SystemUnderTest``. The kind ``system`` is for the plugins of
-    earlier releases.
+    A ``database`` is a subclass of ``SystemUnderTest``.
 
     >>> bundled("workload", "register")(TestSpec(workload="register")).vocabulary
     'kv'
@@ -255,7 +225,6 @@ def bundled(
     ('enqueue', 'dequeue')
     """
     from splitbrain.checkers.linearizable.objects import OBJECTS
-    from splitbrain.runner.old_plugins import old_bundled_class
 
     catalog = builtin()
     tables: dict[str, Mapping[str, Any]] = {
@@ -263,13 +232,12 @@ def bundled(
         "checker": catalog.checkers,
         "model": OBJECTS,
         "database": catalog.systems,
-        "system": catalog.systems,
     }
     if kind not in tables:
         raise UnknownName("component kind", kind, tables)
     if name not in tables[kind]:
         raise UnknownName(kind, name, tables[kind])
-    return old_bundled_class(tables[kind][name]) if kind == "system" else tables[kind][name]
+    return tables[kind][name]
 
 
 def builtin_options() -> Table[Option]:
@@ -298,10 +266,7 @@ def load(paths: Iterable[str], catalog: Catalog) -> Catalog:
         for table in ("workloads", "systems", "substrates", "models", "options"):
             entries = table_of(module, path, table.upper())
             if table == "options":
-                entries = {
-                    name: as_option(name, declared, catalog.options)
-                    for name, declared in entries.items()
-                }
+                entries = _plugin_options(path, entries)
             if table == "models":
                 entries = {
                     name: model_checker(path, name, make) for name, make in entries.items()
@@ -320,18 +285,36 @@ def load(paths: Iterable[str], catalog: Catalog) -> Catalog:
     if own_names["systems"]:
         defined = catalog.plugin_systems | own_names["systems"]
         catalog = msgspec.structs.replace(catalog, plugin_systems=defined)
-    overridden = frozenset(own_names["options"]) - FIRST
-    return msgspec.structs.replace(
-        catalog,
-        overridden_options=catalog.overridden_options | overridden,
-        plugin_workloads=catalog.plugin_workloads | own_names["workloads"],
-    )
+    defined = catalog.plugin_workloads | own_names["workloads"]
+    return msgspec.structs.replace(catalog, plugin_workloads=defined)
+
+
+def _plugin_options(path: str, entries: Mapping[str, Option | str]) -> dict[str, Option]:
+    """Return the options that a plugin adds, without those that it inherits from a built-in class.
+
+    Raises:
+        PluginError: an option has the name of a built-in one, whose code would read its value.
+    """
+    ours = builtin()
+    options = {}
+    for name, entry in entries.items():
+        declared = entry if isinstance(entry, Option) else Option(words=entry)
+        existing = ours.options.get(ours.option_key(name))
+        if existing is None:
+            options[name] = declared
+        elif declared.by_default(None) != existing.by_default(None):
+            raise PluginError(
+                path,
+                definition_line(Path(path), "OPTIONS"),
+                f"OPTIONS declares {name!r}, which is the name of a built-in option. Rename your "
+                "option, or remove its declaration to use the built-in one",
+            )
+    return options
 
 
 def with_system_options(catalog: Catalog, factories: Iterable[object]) -> Catalog:
     """Check the declarations of a plugin's systems, and add the options in their namespaces."""
-    from splitbrain.contracts.system import declared_options
-    from splitbrain.runner.old_plugins import is_description
+    from splitbrain.contracts.system import declared_options, is_description
     from splitbrain.systems.declaration_errors import check_declaration
 
     options: dict[str, Option] = {}
@@ -359,9 +342,7 @@ def with_faults(catalog: Catalog, entries: Mapping[str, Any]) -> Catalog:
     """Return the catalog extended with the entries of a plugin's ``NEMESES`` table."""
     if not entries:
         return catalog
-    from splitbrain.runner.faults import plugin_faults  # loads asyncio
-
-    kinds = {name: fault.kinds for name, fault in plugin_faults(entries).items()}
+    kinds = {name: fault.kinds for name, fault in entries.items()}
     nemeses = ChainMap(kinds, catalog.nemeses)  # type: ignore[arg-type]
     return msgspec.structs.replace(
         catalog, nemeses=nemeses, families={**catalog.families, **entries}
@@ -403,7 +384,6 @@ def parts_of(spec: TestSpec, catalog: Catalog) -> Parts:
                 f"this run uses {name!r}, which is defined by a plugin; load it with --load "
                 f"{' --load '.join(map(shlex.quote, spec.load))}"
             )
-    spec = catalog.scoped(spec)
     workload, system = make_workload(spec, catalog), make_system(spec, catalog)
     return Parts(spec=spec, workload=workload, system=system, catalog=catalog)
 
@@ -413,7 +393,6 @@ def make_workload(spec: TestSpec, catalog: Catalog) -> Workload:
     from splitbrain.runner.client_state import with_client_state  # imports the checkers
     from splitbrain.systems.client_program.client_adapter import with_program_answers
 
-    spec = catalog.scoped(spec)
     workload: Workload = _make(
         catalog, "workload", spec.workload, catalog.workloads, spec.load, spec
     )
@@ -443,18 +422,29 @@ def _may_inherit_witness_keys(workload: Workload) -> bool:
     return workload.client is plan.client and all(kept)
 
 
-_NEWER_SYSTEM_OPTIONS = frozenset(
-    {"client-program", "client-operations", "check-client-replies", "allow-side-effects"}
-    | {"sql-tables", "sql-key-type", "sql-access", "sql-upsert", "sql-pause-ms"}
-    | {"check-client-seconds", "queue-guarantee", "renew-leases"}
-)
-"""Options of bundled systems and workloads that an older plugin built on them may define itself."""
+def _as_system(made: object) -> SystemUnderTest:
+    """Raise RequestError unless a factory has returned a system."""
+    from splitbrain.contracts.system import SystemUnderTest
+
+    if not isinstance(made, SystemUnderTest):
+        raise RequestError(
+            f"{describe_origin(made)} is not a system. Derive its class from "
+            "splitbrain.SystemUnderTest; see docs/reference/systems.md"
+        )
+    return made
+
+
+def standalone_systems(catalog: Catalog) -> list[SystemUnderTest]:
+    """Create each system that is not a stack, in the order of their names."""
+    from splitbrain.systems.stack.definition import ComposeStack, Stack
+
+    made = (catalog.systems[name]() for name in sorted(catalog.systems))
+    return [_as_system(each) for each in made if not isinstance(each, Stack | ComposeStack)]
 
 
 def make_system(spec: TestSpec, catalog: Catalog) -> SystemUnderTest:
     """Create the spec's system, using the client program if the spec names one."""
     from splitbrain.contracts.instrumented import as_visible_in
-    from splitbrain.runner.old_plugins import current_system
     from splitbrain.systems.client_program.client_adapter import with_client_program
     from splitbrain.systems.declaration_errors import check_declaration
     from splitbrain.systems.stack.definition import ComposeStack, Stack
@@ -471,9 +461,8 @@ def make_system(spec: TestSpec, catalog: Catalog) -> SystemUnderTest:
         from splitbrain.systems.stack.compose import ComposeSystem
 
         made = ComposeSystem(made, spec)
-    system = current_system(made)
+    system = _as_system(made)
     check_declaration(type(system))
-    spec = catalog.scoped(spec)
     return with_client_program(as_visible_in(system, spec), spec)
 
 
@@ -481,7 +470,6 @@ def _make_service(
     catalog: Catalog, system: Any, options: Mapping[str, Any], spec: TestSpec
 ) -> SystemUnderTest:
     """Create the system of a stack's service from a name or a class, and check its options."""
-    from splitbrain.runner.old_plugins import current_system
     from splitbrain.systems.stack.definition import ComposeStack, Stack
 
     if isinstance(
@@ -492,7 +480,7 @@ def _make_service(
         spec = with_variant(msgspec.structs.replace(spec, system=system), catalog)
         made = make_system(spec, catalog)
     else:
-        made = current_system(system() if callable(system) else system)
+        made = _as_system(system() if callable(system) else system)
     declared = with_system_options(catalog, [made]).options
     for name, value in options.items():
         if (key := catalog.option_key(name)) in declared:
@@ -511,8 +499,8 @@ def reject_foreign_options(
 ) -> None:
     """Raise RequestError for a ``SYSTEM.OPTION`` that neither the system nor its services declare.
 
-    Earlier releases accepted the options of ``OPTIONS`` tables for any system, such as the server
-    setting ``postgres.wal_level``, so those are exempt under the names that the tables give them.
+    The options of ``OPTIONS`` tables, such as the server setting ``postgres.wal_level``, are
+    accepted for any system.
     """
     for name in names:
         if "." not in name or name in catalog.plugin_options:
@@ -535,9 +523,7 @@ def _declares(system: SystemUnderTest, key: str) -> bool:
     parts = [*system.systems.values()] if isinstance(system, Composite) else []
     if isinstance(system, SelfManaged) and system.extends is not None:
         parts.append(system.extends)
-    # The class that adapts an old plugin declares nothing itself.
-    is_own = type(system).variations is not None and declares_option(type(system), key)
-    return is_own or any(_declares(each, key) for each in parts)
+    return declares_option(type(system), key) or any(_declares(each, key) for each in parts)
 
 
 def with_variant(spec: TestSpec, catalog: Catalog) -> TestSpec:

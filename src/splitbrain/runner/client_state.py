@@ -12,7 +12,7 @@ from splitbrain.errors import RequestError
 _STANDARD_FUNCTIONS: Final = """
     read write cas append delete add txn transfer inc timestamp generate leave return put get list
 """
-"""Released plugins depend on exactly these names. Do not add any; declare the state instead."""
+"""A plugin's default depends on exactly these names. Do not add any; declare the state instead."""
 
 
 def with_client_state(workload: Workload, factory: object) -> Workload:

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
+from splitbrain.contracts.capabilities import takes_endpoints
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.substrate_capabilities import (
@@ -25,7 +26,6 @@ from splitbrain.env.install_hints import install_hint
 from splitbrain.env.platforms import current_platform, is_linux, platform_problem
 from splitbrain.errors import NotInstalled, RequestError, SplitbrainError
 from splitbrain.runner.catalog import Catalog, make_system, with_variant
-from splitbrain.runner.old_plugins import takes_endpoints
 from splitbrain.runner.platforms import substrate_problem
 from splitbrain.runner.resolve import abilities
 from splitbrain.substrates.interpreter import interpreter_problem

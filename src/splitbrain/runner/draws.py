@@ -51,11 +51,6 @@ def with_draws(spec: TestSpec, catalog: Catalog) -> TestSpec:
         **_link_options(spec),
         **draw_options(spec),
     }
-    drawn_options = {
-        name: value
-        for name, value in drawn_options.items()
-        if name not in catalog.overridden_options
-    }
     spec = msgspec.structs.replace(spec, options={**drawn_options, **spec.options})
     own = bundled_faults(instruments_of(system).faults_of).system
     possible = possible_faults(spec, catalog, system)

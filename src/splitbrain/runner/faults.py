@@ -5,21 +5,21 @@ The faults of other systems are imported only if they are needed to explain an u
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cache
 from typing import Any
 
 from splitbrain.checkers.bands import ONE_SHOT
 from splitbrain.contracts.capabilities import SelfManaged
-from splitbrain.contracts.discovery import Table
+from splitbrain.contracts.discovery import Table, is_bundled
 from splitbrain.contracts.fault import RESERVED_NAMES, Fault
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.option import Option
 from splitbrain.contracts.services import Composite, services_of
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.contracts.substrate_capabilities import LimitsFaults
-from splitbrain.contracts.system import SystemUnderTest
-from splitbrain.env.plugin_attributes import is_bundled
+from splitbrain.contracts.system import SystemUnderTest, is_description
 from splitbrain.errors import (
     HarnessError,
     RequestError,
@@ -42,7 +42,6 @@ from splitbrain.nemesis.routine import RoutineFault
 from splitbrain.nemesis.stacks.unused import why_unused_shapes
 from splitbrain.nemesis.targets import LEAST_NODES, ROLES, SystemFaults
 from splitbrain.runner.bundled_substrates import substrate_with
-from splitbrain.runner.old_plugins import current_fault, uninitialized, why_missing
 
 Faults = Mapping[str, type[FaultInjector]]
 
@@ -132,8 +131,9 @@ def described_faults(systems: Mapping[str, Any]) -> FaultSet:
         systems: the factories of the systems. Only classes are inspected, and none is initialized.
     """
     actions: dict[str, type[FaultInjector]] = {}
-    for system in filter(None, map(uninitialized, systems.values())):
-        actions |= routine_faults(system)
+    for factory in systems.values():
+        if is_description(factory) and not inspect.isabstract(factory):
+            actions |= routine_faults(object.__new__(factory))
     everything, generic = bundled_faults(), bundled_faults("")
     actions = {name: each for name, each in actions.items() if name not in everything.injectors}
     return FaultSet(
@@ -145,11 +145,6 @@ def described_faults(systems: Mapping[str, Any]) -> FaultSet:
 
 def _members(nemeses: Iterable[type[FaultInjector]]) -> list[type[FaultInjector]]:
     return [fault for each in nemeses for fault in each.members or (each,)]
-
-
-def plugin_faults(plugins: Mapping[str, Any]) -> Faults:
-    """Return the plugins' ``NEMESES`` entries as classes, adapting any legacy families."""
-    return {name: current_fault(name, entry) for name, entry in plugins.items()}
 
 
 def fault_name(scheduled: ScheduledFault) -> str:
@@ -164,7 +159,7 @@ def faults_of(spec: TestSpec, system: SystemUnderTest, plugins: Mapping[str, Any
     Raises:
         HarnessError: a fault has no name or a reserved name, or two plugin faults have one name.
     """
-    custom = plugin_faults(plugins)
+    custom: Faults = plugins
     custom_names = {fault.name for fault in _members(custom.values())}
     bundled = system_faults(system)
     scheduled_names = {fault_name(each) for each in spec.schedule if each.f != HEAL_ALL}
@@ -205,7 +200,7 @@ def why_unavailable(
         substrate = substrate_with(LimitsFaults, spec.substrate)
         if substrate is not None and (reason := substrate.why_not(spec, fault.name)):
             return f"is not supported on {spec.substrate}: {reason}"
-    return why_missing(fault, spec, system)
+    return fault.missing(spec, system)
 
 
 def promised_names(spec: TestSpec, system: SystemUnderTest) -> Sequence[str]:

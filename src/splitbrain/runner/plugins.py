@@ -1,4 +1,4 @@
-"""Loads the plugin files passed to ``--load``, adapts their entries, and reports their errors.
+"""Loads the plugin files passed to ``--load``, checks their entries, and reports their errors.
 
 An error in a plugin is reported as one line with the file and line number, which is more useful to
 its author than a traceback through splitbrain:
@@ -17,43 +17,14 @@ from collections.abc import Callable, Collection, Mapping
 from functools import wraps
 from pathlib import Path
 from types import ModuleType
-from typing import Any, Final
+from typing import Any
 
-import msgspec
-
-from splitbrain.contracts.option import Option
 from splitbrain.errors import PluginError, SplitbrainError
 
 NAME = re.compile(r"(?!latest$)[A-Za-z0-9][A-Za-z0-9._-]*")
 """Valid plugin names. They become subdirectories of the results directory, next to ``latest``."""
 
 Factory = Callable[..., Any]
-
-_FIRST_CHECKED = """
-    accounts answered-share check check-seconds commit-path converge-seconds drift follow-leader
-    group-size isolation key-life keys linearizable locking-reads op-timeout opening
-    ops-per-key-max ops-per-key-min overdraft port-base promise quiet read-from read-share
-    ready-seconds recovery-seconds route scale shapes site-delay-ms staleness-bound targets tries
-    txn-length txn-mode unproven-share values
-"""
-_FIRST_UNCHECKED = """
-    assertions-off balance-leaders balance-regions clients compose containers cpus cut-mode
-    election-timeouts endpoints entries-per-append first-stores gc-keys gc-life-s gc-poll-s hosts
-    id-block image inflight joint-changes keep-data leader-tolerance lease-reads location-labels
-    lock-ttl-ms max-entry-bytes max-pending memory merge-bytes merge-keys merge-pause-s packets pd
-    pd-snapshot-every port proxies publish region-heartbeat-s region-tolerance remote-dir replicas
-    safe-ts-s share-client sim-delay-ms sim-fsync-ms sim-jitter-ms sim-order slow-apply-ms
-    slow-commit-ms snapshot-every snapshot-tail spares split-bytes split-keys store-down-s
-    tso-window-s txn-limit-s
-"""
-FIRST: Final = frozenset((_FIRST_CHECKED + _FIRST_UNCHECKED).split())
-"""The options that existed in the first release.
-
-If a plugin declares one of these, it replaces the description, and splitbrain still uses the value.
-Any other name may have been used by a plugin before splitbrain added it, so if a plugin declares
-it, only the plugin sees the value. The options in ``_FIRST_CHECKED`` keep their allowed values if a
-plugin declares them with only a description.
-"""
 
 
 def load_module(path: Path, taken: Collection[str] = ()) -> ModuleType:
@@ -129,7 +100,7 @@ def table_of(module: ModuleType, path: str, table: str) -> Mapping[str, Any]:
             raise error(
                 f"{table}[{name!r}] is not callable; it must be a class or a factory function"
             )
-        if table == "NEMESES" and not isinstance(getattr(entry, "faults", None), frozenset):
+        if table == "NEMESES" and not _is_fault(entry):
             raise error(
                 f"NEMESES[{name!r}] is not a fault; use a FaultInjector subclass or "
                 "splitbrain.fault(...)"
@@ -140,6 +111,12 @@ def table_of(module: ModuleType, path: str, table: str) -> Mapping[str, Any]:
                 "@splitbrain.sequence(needs=...)"
             )
     return entries
+
+
+def _is_fault(entry: object) -> bool:
+    from splitbrain.nemesis.base import FaultInjector  # loads asyncio
+
+    return isinstance(entry, type) and issubclass(entry, FaultInjector)
 
 
 def error_line(path: object, error: BaseException) -> int | None:
@@ -180,12 +157,3 @@ def model_checker(path: str, name: str, make: Factory) -> Factory:
             raise PluginError(path, line, problem) from error
 
     return file_checker(make_model, make.__doc__)
-
-
-def as_option(name: str, declared: Option | str, known: Mapping[str, Option]) -> Option:
-    """Convert a plugin's option declaration, which may be just a description, to an ``Option``."""
-    if isinstance(declared, Option):
-        return declared
-    if name in _FIRST_CHECKED.split():
-        return msgspec.structs.replace(known[name], words=declared, default=None)
-    return Option(words=declared)

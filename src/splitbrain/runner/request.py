@@ -21,6 +21,7 @@ import msgspec
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS, NonEmptyStr, StrTuple
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.substrate_traits import traits_of
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.test import Test
 from splitbrain.env.platforms import is_linux
 from splitbrain.env.signals import Signals
@@ -31,7 +32,6 @@ from splitbrain.runner import catalog as catalogs
 from splitbrain.runner import run as runs
 from splitbrain.runner.catalog import Catalog, with_faults, with_system_options
 from splitbrain.runner.draws import with_draws
-from splitbrain.runner.old_plugins import is_system
 from splitbrain.runner.plugins import NAME
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult, WatchedResult
@@ -58,7 +58,6 @@ def run(
     workload: Any,
     *,
     results_dir: str | os.PathLike[str] | None = _DEFAULT_DIRECTORY,
-    store: str | os.PathLike[str] | None = _DEFAULT_DIRECTORY,
     progress: Callable[[Progress], None] | None = None,
     **settings: Any,
 ) -> RunResult:
@@ -77,7 +76,6 @@ def run(
         workload: the name of a workload, or a function that creates one from a ``TestSpec``.
         results_dir: the directory in which the run is stored, ``store`` by default. With None, a
             simulation keeps its history in memory and writes no files.
-        store: an older name for ``results_dir``.
         progress: called with the state of the test about five times a second.
         **settings: the options of ``splitbrain run``, with the same defaults. Examples are
             ``system``, ``on``, ``nemesis``, ``time_limit``, ``seed``, ``bugs``, ``options`` and
@@ -89,13 +87,6 @@ def run(
         CannotError: the test cannot run on this machine.
         HarnessError: the harness or a plugin failed, or a second signal aborted the run.
     """
-    if store is not _DEFAULT_DIRECTORY:
-        if results_dir is not _DEFAULT_DIRECTORY:
-            raise RequestError(
-                "the argument 'store' is an older name for 'results_dir', and both were "
-                "given; remove 'store'"
-            )
-        results_dir = store
     if not isinstance(results_dir, str | os.PathLike | None):
         raise RequestError(
             f"invalid value {results_dir!r} for 'results_dir': expected the path of a "
@@ -267,7 +258,9 @@ class Request:
             stop_on_anomaly=self._settings["stop_on_anomaly"],
             from_python=self._is_from_python,
         )
-        return msgspec.structs.replace(result, again="") if self._has_objects else result
+        return (
+            msgspec.structs.replace(result, repeat_command="") if self._has_objects else result
+        )
 
 
 # --- keyword arguments --------------------------------------------------------------------------
@@ -402,7 +395,9 @@ def _object_name(value: Any, kind: str) -> str:
 
 def _factory(value: Any, kind: str) -> Callable[..., Any]:
     """Return a factory for a workload or system, which may already be an instance."""
-    is_instance = hasattr(value, "checkers") if kind == "workload" else is_system(value)
+    is_instance = (
+        hasattr(value, "checkers") if kind == "workload" else isinstance(value, SystemUnderTest)
+    )
     if is_instance and not isinstance(value, type):
         return lambda *_spec: value
     if not callable(value):

@@ -10,6 +10,7 @@ import msgspec
 
 from splitbrain.checkers.runs.log_failures import LogFailures
 from splitbrain.contracts.capabilities import SelfManaged, capabilities_of, client_nodes_of
+from splitbrain.contracts.discovery import is_bundled
 from splitbrain.contracts.fault import (
     BETWEEN_NODES,
     CLOCK_FAULTS,
@@ -43,7 +44,6 @@ from splitbrain.contracts.test import Test
 from splitbrain.contracts.testbed import TOPOLOGIES, Substrate
 from splitbrain.contracts.witness_keys import WitnessPlan
 from splitbrain.contracts.workload import Workload
-from splitbrain.env.plugin_attributes import is_bundled
 from splitbrain.errors import (
     NotInstalled,
     RequestError,
@@ -73,7 +73,7 @@ from splitbrain.runner.catalog import (
     reject_foreign_options,
 )
 from splitbrain.runner.checking.options import Guarantee
-from splitbrain.runner.faults import bundled_faults, fault_name, plugin_faults
+from splitbrain.runner.faults import bundled_faults, fault_name
 from splitbrain.runner.replica_plan import comparison_plan
 from splitbrain.runner.sequences import program_of
 from splitbrain.runner.trigger_points import TriggerSupport, trigger_options
@@ -127,7 +127,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     check_numbers(spec)
     keep_names(spec)
     spec = _with_secrets(spec)
-    spec, option_names = catalog.scoped(spec), spec.options.keys()
+    option_names = spec.options.keys()
     if (options := catalog.stored_options(spec.options)).keys() != spec.options.keys():
         spec = msgspec.structs.replace(spec, options=options)
     catalog.require_substrate(spec.substrate, has_endpoints=spec.has_endpoints)
@@ -601,7 +601,7 @@ def abilities(
         model: the system's fault model. Its data-damaging kinds also require partitions, because
             the damaged node is isolated.
     """
-    nemeses = (*bundled_faults("").nemeses.values(), *plugin_faults(catalog.families).values())
+    nemeses = (*bundled_faults("").nemeses.values(), *catalog.families.values())
     # ONE_WAY is a partition shape, so no nemesis lists it as a kind.
     known_kinds = frozenset({Fault.ONE_WAY}).union(*(each.kinds for each in nemeses))
     available = (substrate.supports & known_kinds) - excluded.keys()

@@ -36,7 +36,8 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         details: the remaining lines of the verdict, in its full form.
         operations: the number of client operations that were invoked.
         seconds: the duration of the run in seconds (simulated seconds in a simulation).
-        again: an older name for ``repeat_command``.
+        repeat_command: the command that repeats the run, or "" if the test cannot be expressed as a
+            command.
         cause: the system's own explanation of the first anomaly, such as a setting that permits it. For
             an unknown verdict, the likely reason why the nodes could not reach each other. Usually
             empty.
@@ -47,7 +48,7 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         overlap: the fraction of the main phase during which two or more faults were active.
         exceptions: uncaught exceptions in clients, faults and background tasks. They do not affect
             the verdict.
-        places: an older name for ``coverage``.
+        coverage: the number of times that the run reached each coverage point.
         declared: the description of each coverage point in the nodes' programs by name,
             including those that the run did not reach.
         digest: the SHA-256 of history.jsonl. Simulations of the same spec have the same digest.
@@ -61,14 +62,14 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     sentence: str
     operations: int
     seconds: float
-    again: str
+    repeat_command: str
     cause: str = ""
     similar: str = ""
     server: str = ""
     interrupted: bool = False
     overlap: float = 0.0
     exceptions: tuple[str, ...] = ()
-    places: Mapping[str, int] = {}
+    coverage: Mapping[str, int] = {}
     digest: str = ""
     in_memory: StoredRun | None = None
     details: tuple[str, ...] = ()
@@ -122,16 +123,6 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     @property
     def seed(self) -> int:
         return self.spec.seed
-
-    @property
-    def repeat_command(self) -> str:
-        """The command that repeats the run, or "" if the test cannot be expressed as a command."""
-        return self.again
-
-    @property
-    def coverage(self) -> Mapping[str, int]:
-        """The number of times that the run reached each coverage point."""
-        return self.places
 
     @property
     def report(self) -> Path | None:

@@ -526,7 +526,7 @@ class _Execution:
             entries=text.entries,
             operations=recording.operations,
             seconds=self._seconds,
-            again=rerun_command(
+            repeat_command=rerun_command(
                 with_option_names(spec, self._catalog), parts.system, recording.path
             )
             if has_command
@@ -539,7 +539,7 @@ class _Execution:
             if is_complete
             else 0.0,
             exceptions=tuple(uncaught_exceptions(history, recording.events)),
-            places=self._visits.counts,
+            coverage=self._visits.counts,
             declared=self._visits.declared,
             digest=self._digest,
         )

@@ -10,11 +10,11 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.contracts.capabilities import client_nodes_of
+from splitbrain.contracts.capabilities import client_nodes_of, takes_endpoints
 from splitbrain.contracts.durations import duration_as_number, unit_of_option
 from splitbrain.contracts.endpoint_hosts import addresses_in
 from splitbrain.contracts.instrumented import instruments_of
-from splitbrain.contracts.option import split_list, standard_options
+from splitbrain.contracts.option import INTERNAL_NAMES, split_list, standard_options
 from splitbrain.contracts.services import Composite, services_of
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.contracts.shared_options import RunOptions
@@ -29,7 +29,6 @@ from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.sequence_options import SequenceOptions
 from splitbrain.runner.catalog import Catalog, make_system, reject_foreign_options, with_variant
 from splitbrain.runner.faults import system_faults
-from splitbrain.runner.old_plugins import takes_endpoints
 from splitbrain.runner.resolve import inside_model, resolve
 from splitbrain.runner.sequence_selection import with_sequences
 from splitbrain.runner.system_choice import with_file_settings
@@ -110,7 +109,7 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
         load=values["load"],
     )
     # Create the system first, so that an unknown system is reported before an unknown schedule.
-    spec = with_variant(catalog.scoped(spec), catalog)
+    spec = with_variant(spec, catalog)
     if file_options := file_options_of(spec, catalog):
         spec = msgspec.structs.replace(spec, file_options=file_options)
     reject_unused_services(DockerOptions.of(spec))
@@ -122,7 +121,7 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     spec = with_checks(spec, system)
     # Except in a hunt, minitikv keeps the histories of its documented seeds.
     if values["operations"] is None and spec.system != "minitikv":
-        spec = with_simulator_version(spec, catalog)
+        spec = with_simulator_version(spec)
     if _names_random_faults(values["faults"], system, catalog):
         given_names = (*faults_of(values["nemesis"]), *faults_of(values["faults"]))
         values["nemesis"], values["faults"] = ",".join(given_names), None
@@ -209,10 +208,10 @@ def _with_system(
     return spec, system
 
 
-def with_simulator_version(spec: TestSpec, catalog: Catalog) -> TestSpec:
+def with_simulator_version(spec: TestSpec) -> TestSpec:
     """Make a new simulation use the latest rules, unless it names a version."""
     latest = PythonOptions.named(sim_version=LATEST_VERSION)
-    if not spec.is_simulated or not catalog.overridden_options.isdisjoint(latest):
+    if not spec.is_simulated:
         return spec
     return msgspec.structs.replace(spec, options={**latest, **spec.options})
 
@@ -379,8 +378,7 @@ def _existing_nodes(
     substrate = catalog.substrates[values["on"]]()
     if not provides(substrate, FindsNodes):
         return ()
-    newer = catalog.overridden_options.intersection(("node-services", "client-service"))
-    names = substrate.existing_nodes({k: v for k, v in options.items() if k not in newer})
+    names = substrate.existing_nodes(options)
     if names is None:
         return ()
     if values["nodes"] not in (len(names), DEFAULTS["nodes"]):
@@ -546,10 +544,17 @@ def _option_flags(spec: TestSpec, system: SystemUnderTest) -> list[str]:
     default_options = with_checks(msgspec.structs.replace(spec, options={}), system).options
     parts = []
     for name, value in sorted(standard_options(spec).items()):
+        if name in INTERNAL_NAMES and not _affects_the_run(name, value):
+            continue
         if name not in default_options or default_options[name] != value:
             text = str(value).lower() if isinstance(value, bool) else str(value)
             parts += ["--option", f"{name}={text}"]
     return parts
+
+
+def _affects_the_run(internal_name: str, value: Scalar) -> bool:
+    """Variant 0 and no crash points are the defaults, and a client is checked before the run."""
+    return bool(value) and internal_name in SequenceOptions.declarations()
 
 
 def _number(value: float) -> str:

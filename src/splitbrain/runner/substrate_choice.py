@@ -39,7 +39,7 @@ def choose_for_run(settings: Settings, catalog: Catalog, prepare: Callable[[str]
     try:
         return prepare(default)
     except Unsupported as error:
-        if isinstance(error, NotInstalled) or _must_stay_local(settings, catalog):
+        if isinstance(error, NotInstalled) or _must_stay_local(settings):
             raise
         rejection = error
     if _is_written_for_simulator(settings, catalog):
@@ -47,12 +47,12 @@ def choose_for_run(settings: Settings, catalog: Catalog, prepare: Callable[[str]
     return next(prepared_on(others, prepare, catalog, rejected={default: rejection}))
 
 
-def _must_stay_local(settings: Settings, catalog: Catalog) -> bool:
+def _must_stay_local(settings: Settings) -> bool:
     """Whether another substrate is impossible, or would ignore one of the test's options."""
     if settings.get("endpoints") or not is_linux():
         return True
     local_only = LocalOptions.declarations().keys() - RealOptions.declarations().keys()
-    given = options_of(settings.get("options", {})).keys() - catalog.overridden_options
+    given = options_of(settings.get("options", {})).keys()
     return not local_only.isdisjoint(given)
 
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from splitbrain.contracts.capabilities import takes_endpoints
 from splitbrain.contracts.endpoint_hosts import addresses_in
 from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.contracts.substrate_traits import server_settings
+from splitbrain.contracts.system import is_description
 from splitbrain.errors import RequestError
 from splitbrain.runner.catalog import Catalog
-from splitbrain.runner.old_plugins import is_description, takes_endpoints
 from splitbrain.systems.client_program.client_adapter import AnyServers
 from splitbrain.systems.toml.description import TomlSystem
 

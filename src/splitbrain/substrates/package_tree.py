@@ -75,8 +75,6 @@ LOSSY_DISK = (
 
 NODE = (
     "__init__.py",
-    "_compat/__init__.py",
-    "_compat/*.txt",
     "cluster/**/*.py",
     "!cluster/edge/*.py",
     "!cluster/frontends/**/*.py",

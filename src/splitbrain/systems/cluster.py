@@ -63,7 +63,6 @@ from splitbrain.systems.read_back import verify_settings
 from splitbrain.systems.replica_readers import LocalReads, ReportedContents, with_local_reads
 from splitbrain.systems.written_keys import (
     ALL_WRITES,
-    KEY_WRITES,
     LOG_WRITES,
     TrackedSession,
     TrackedTransactions,
@@ -92,9 +91,6 @@ class DeployedCluster(RunningSystem):
         client_process: in a simulation of programs, the process that can reach the nodes. It has
             its own copy of the deployment.
     """
-
-    _is_old_plugin = False
-    """Old plugins keep their queues, and only their ``kv`` clients need a ``delete`` method."""
 
     def __init__(
         self,
@@ -297,7 +293,7 @@ class DeployedCluster(RunningSystem):
         if vocabulary != "txn":
             is_tracked = self._spec.has_endpoints and not isinstance(deployment, Cleanup)
             if is_tracked:
-                writes = KEY_WRITES if self._is_old_plugin else ALL_WRITES
+                writes = ALL_WRITES
                 # A plugin may have its own vocabulary of this name.
                 if vocabulary == "kafka" and hasattr(session, "committed_offset"):
                     writes = LOG_WRITES
@@ -386,11 +382,7 @@ class DeployedCluster(RunningSystem):
         if isinstance(self.deployment, Cleanup):
             await self._calls.method("drop_namespace")
         elif self._written_keys:
-            await delete_keys(
-                await self._calls.session(vocabulary, node),
-                self._written_keys,
-                is_required=vocabulary == "kv" or not self._is_old_plugin,
-            )
+            await delete_keys(await self._calls.session(vocabulary, node), self._written_keys)
 
     async def _delete_despite_failover(self) -> None:
         deadline_s = time.monotonic() + _CLEANUP_RETRY_S
@@ -419,10 +411,9 @@ class DeployedCluster(RunningSystem):
             else:
                 await self._delete_through(node)
         except asyncio.CancelledError:
-            if not self._is_old_plugin:
-                _logger.warning(
-                    "splitbrain: warning: %s in time. Delete %s yourself.", problem, data
-                )
+            _logger.warning(
+                "splitbrain: warning: %s in time. Delete %s yourself.", problem, data
+            )
             raise
         except Exception as error:
             is_ours = isinstance(error, CannotError)

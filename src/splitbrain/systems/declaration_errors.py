@@ -2,8 +2,7 @@
 
 A system enables features by defining members with certain names. A misspelled or misplaced member
 would therefore silently disable its feature, and the test would pass without it. A name counts as
-misspelled only if it is an old name or resembles a missing one, and the class's own methods do not
-use it. Names that start with an underscore are exempt.
+misspelled if it resembles a missing one. Names that start with an underscore are exempt.
 """
 
 from __future__ import annotations
@@ -19,11 +18,11 @@ import msgspec
 from splitbrain.contracts.capabilities import SelfManaged
 from splitbrain.contracts.declarations import Driver, FaultModel, Server
 from splitbrain.contracts.deployment import PROTOCOLS, Deployment, Sessions
+from splitbrain.contracts.discovery import is_bundled
 from splitbrain.contracts.option import Options
 from splitbrain.contracts.routine import MARK, PARAMETERS, deployment_routines, takes
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.variation import Variations
-from splitbrain.env.plugin_attributes import is_bundled, uses_attribute
 from splitbrain.errors import RequestError, describe_origin
 from splitbrain.systems.sql.database import SqlDatabase
 from splitbrain.systems.sql.deployment import SqlDeployment
@@ -33,23 +32,6 @@ _TYPO_SIMILARITY: Final = 0.87
 _COMMON_NAMES: Final = ("client", "server", "driver", "options", "name")
 """The members of a system whose names a deployment may use for its own purposes."""
 _GUIDE: Final = "docs/reference/systems.md"
-_REPLACEMENTS: Final = {
-    "server = Server(...)": "needs ports same_addresses data_files failure_log_lines "
-    "expected_log_lines simulated refuse_missing",
-    "driver = Driver(...)": "drivers timestamps retried_vocabularies proxied_clients",
-    "faults = FaultModel(...)": "fault_model also_withstands withstands further_faults",
-    "variations = Variations(...)": "hunt_settings hunt_options hunt_client_options "
-    "hunt_presets hunt_node_counts world_options",
-    "timeouts(self, spec)": "election_timeout_s op_timeout_s default_op_timeout_s",
-    "consistency(self, spec)": "level",
-    "classify_error(self, error)": "refused",
-    "Deployment": "deployment",
-    "is_ready(self, node) in the Deployment": "serves ready",
-    "is_leader(self, node) in the Deployment": "leads",
-    "leaders(self) in the Deployment": "primaries",
-    "close(self) in the Deployment": "disconnect",
-}
-_OLD_NAMES: Final = {old: new for new, names in _REPLACEMENTS.items() for old in names.split()}
 _METHODS: Final[Mapping[str, tuple[str, ...]]] = {
     **PARAMETERS,
     **{
@@ -180,13 +162,9 @@ def _own_members(kind: type) -> Iterator[tuple[str, object]]:
 
 
 def _misnamed(name: str, owner: type, known: Collection[str]) -> Iterator[str]:
-    """Report a member that nothing uses, and whose name suggests that splitbrain should."""
-    if name in known or uses_attribute(owner, name):
+    """Report a member whose name resembles one that splitbrain uses and the class is missing."""
+    if name in known:
         return
-    if name in _OLD_NAMES:
-        intended = [_OLD_NAMES[name]]
-    else:
-        missing = {*known} - {own for own, _ in _own_members(owner)}
-        intended = difflib.get_close_matches(name, missing, n=1, cutoff=_TYPO_SIMILARITY)
-    for new in intended:
+    missing = {*known} - {own for own, _ in _own_members(owner)}
+    for new in difflib.get_close_matches(name, missing, n=1, cutoff=_TYPO_SIMILARITY):
         yield f"defines {name}, which splitbrain does not use. Define {new}, or rename it to _{name}"

@@ -18,11 +18,11 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from splitbrain.contracts.deployment import Deployment, Namespace, Sessions
+from splitbrain.contracts.discovery import is_bundled
 from splitbrain.contracts.running import Opener
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Program
-from splitbrain.env.plugin_attributes import is_bundled
 from splitbrain.systems.client_program.command import has_client_program
 from splitbrain.systems.clients import Prefixed
 from splitbrain.systems.cluster import DeployedCluster, prefixes_transactions

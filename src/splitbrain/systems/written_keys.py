@@ -67,20 +67,19 @@ class TrackedTransactions(WholeTransactions):
         await Prefixed(self._session, "").close()
 
 
-async def delete_keys(session: Any, keys: Iterable[str], *, is_required: bool = True) -> None:
+async def delete_keys(session: Any, keys: Iterable[str]) -> None:
     """Delete the keys and close the session.
 
     Raises:
-        HostError: the client has no ``delete`` method, and ``is_required`` is true.
+        HostError: the client has no ``delete`` method.
     """
     try:
         for key in sorted(keys):
             await session.delete(key)
     except AttributeError:
-        if is_required:
-            raise HostError(
-                "the plugin's client class does not define the method delete(key), which "
-                "splitbrain needs to remove the test's keys"
-            ) from None
+        raise HostError(
+            "the plugin's client class does not define the method delete(key), which "
+            "splitbrain needs to remove the test's keys"
+        ) from None
     finally:
         await Prefixed(session, "").close()

@@ -63,15 +63,6 @@ class KvClient(SessionClient):
     def __init__(self, open_kv: OpenKv, session: Kv | None = None) -> None:
         super().__init__(open_kv, session)
 
-    @property
-    def _open_kv(self) -> OpenKv:
-        """An alias of ``_opener`` that subclasses in plugins read and assign."""
-        return self._opener
-
-    @_open_kv.setter
-    def _open_kv(self, open_kv: OpenKv) -> None:
-        self._opener = open_kv
-
     async def invoke(self, op: Op) -> Op:
         """Run the operation, and record the revision that the session reports, if any."""
         return await with_revision(super().invoke(op), {ORDER: REVISION})

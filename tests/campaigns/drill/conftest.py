@@ -52,7 +52,7 @@ def finished_run(
         details=("10 operations",),
         operations=10,
         seconds=1.0,
-        again=f"splitbrain run ... --seed {spec.seed}",
+        repeat_command=f"splitbrain run ... --seed {spec.seed}",
         interrupted=interrupted,
     )
 

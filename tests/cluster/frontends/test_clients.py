@@ -185,7 +185,7 @@ def test_an_oversized_value_gets_a_permanent_error(up: Up) -> None:
 
 def run(up: Up, store: Path, *arguments: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
-        (*SPLITBRAIN, "run", *arguments, "--store", str(store), "--time-limit", "10"),
+        (*SPLITBRAIN, "run", *arguments, "--results-dir", str(store), "--time-limit", "10"),
         env=up.environment,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

@@ -38,7 +38,7 @@ def test_a_damaged_value_that_no_client_reads_is_found(monkeypatch, tmp_path):
         on="local",
         nodes=3,
         time_limit=1,
-        store=tmp_path,
+        results_dir=tmp_path,
         options={"compare-replicas": True},
     )
     assert finished.result.checkers["leased-keys"].verdict == "valid"

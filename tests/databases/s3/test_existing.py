@@ -127,7 +127,7 @@ def test_run_with_client_faults_leaves_no_data_and_no_credentials(
         concurrency=4,
         seed=1,
         options={"guarantee": "read-after-write", "op-timeout": 2, "object-bytes": 100_000},
-        store=tmp_path / "store",
+        results_dir=tmp_path / "store",
     )
     assert run.valid, str(run)
     assert run.result.checkers["earned"].stats["faults"]["lost-reply"]["effective"]

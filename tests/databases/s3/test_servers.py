@@ -28,7 +28,7 @@ SYSTEMS = {"minio": Minio}
 def run(workload, system, store, **settings):
     defaults = {"on": "local", "nodes": 1, "concurrency": 4, "rate": 40, "seed": 1}
     try:
-        return sb.run(workload, system=system, store=store, **defaults | settings)
+        return sb.run(workload, system=system, results_dir=store, **defaults | settings)
     except sb.NotInstalled as error:
         pytest.skip(str(error))
 

@@ -64,7 +64,7 @@ def run(compose, tmp_path):
         system = sb.Stack.from_compose(
             entry=entry, client={"queue": Log}, level="at-least-once", ignore=ignore
         )
-        where = {"on": "docker", "compose": f"stack{os.getpid()}", "store": tmp_path}
+        where = {"on": "docker", "compose": f"stack{os.getpid()}", "results_dir": tmp_path}
         return sb.run("queue", system=system, rate=30, seed=1, **where, **settings)
 
     return call

@@ -37,7 +37,7 @@ def test_documented_cluster_commits_a_transaction(cluster, namespace_name):
         return cluster.kubectl("--namespace", namespace, *arguments)
 
     options = ("--image", image, "--namespace", namespace)
-    cluster.apply(run(sys.executable, "-m", "splitbrain", "kubernetes", *options))
+    cluster.apply(run(sys.executable, "-m", "splitbrain", "operator", *options))
     kubectl("wait", "--for=condition=Established", "crd/minitikvclusters.minitikv.splitbrain")
     cluster.apply(re.search(r"<<END\n(.*?)\nEND", PAGE.read_text(), re.DOTALL)[1], namespace)
     try:

@@ -7,7 +7,7 @@ import pytest
 import splitbrain
 
 pytestmark = pytest.mark.deep
-PLUGIN = str(Path(__file__).parents[2] / "compat/redis_plugins.py")
+PLUGIN = str(Path(__file__).with_name("redis_plugin.py"))
 ONE_ROUND = {"sequence-rounds": 1}
 
 
@@ -85,18 +85,14 @@ async def kill_and_delete(play):
 
 def test_redis_and_plugins_follow_the_pod_of_a_deployment(redis, run_on):
     faults = {"sequences": [kill_and_delete], "nemesis": "kill,delete", "options": ONE_ROUND}
-    for system, address, settings in (
-        ("redis", "redis://redis", faults),
-        ("hashes", "redis:6379", faults),
-        ("old-hashes", "redis:6379", {"nemesis": "none", "time_limit": 3}),
-    ):
+    for system, address in (("redis", "redis://redis"), ("hashes", "redis:6379")):
         before = set(redis.pods())
         result = run_on(
-            redis, "register", system=system, load=[PLUGIN], endpoints=address, **settings
+            redis, "register", system=system, load=[PLUGIN], endpoints=address, **faults
         )
         assert result.verdict == "valid", str(result)
         assert set(leaders_of(result)) == set(result.spec.nodes)
-        assert (set(redis.pods()) != before) == (settings is faults)
+        assert set(redis.pods()) != before
         assert (
             redis.kubectl("exec", "deployment/redis", "--", "redis-cli", "dbsize").strip()
             == "0"

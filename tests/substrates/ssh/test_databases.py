@@ -16,7 +16,7 @@ def test_a_missing_server_is_reported_with_its_package(ssh_home, tmp_path) -> No
         [
             *(sys.executable, "-m", "splitbrain", "run", "register", "--on", "ssh"),
             *("--system", "etcd", "--hosts", str(tmp_path / "hosts"), "--node", "n1"),
-            *("--store", str(tmp_path / "store"), "--time-limit", "2"),
+            *("--results-dir", str(tmp_path / "store"), "--time-limit", "2"),
         ],
         capture_output=True,
         text=True,

@@ -25,7 +25,7 @@ def command(lab, store: Path, *options: str) -> list[str]:
     node_options = [option for n in range(count) for option in ("--node", f"n{n + 1}")]
     return [
         *(sys.executable, "-m", "splitbrain", "run", "register", "--on", "ssh"),
-        *("--hosts", str(file), *node_options, "--store", str(store), *options),
+        *("--hosts", str(file), *node_options, "--results-dir", str(store), *options),
     ]
 
 

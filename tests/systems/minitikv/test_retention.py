@@ -21,7 +21,7 @@ RUN = "run versioned --on sim --nodes 3 --time-limit 2 --rate 60 --seed 1 --opti
 def gauges(store: Path, *options: str) -> tuple[dict[str, float], Any]:
     """Run a test, and return the last value of each gauge together with the run."""
     arguments = [argument for option in options for argument in ("--option", option)]
-    result = CliRunner().invoke(main, [*RUN.split(), *arguments, "--store", str(store)])
+    result = CliRunner().invoke(main, [*RUN.split(), *arguments, "--results-dir", str(store)])
     assert result.exit_code == 0, result.output
     (spec,) = store.glob("*/*/spec.json")
     run = read_run(spec.parent)

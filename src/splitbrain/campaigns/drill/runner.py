@@ -34,7 +34,6 @@ from splitbrain.campaigns.drill.verdicts import (
     shortfalls,
     skipped_why,
 )
-from splitbrain.checkers.kinds import matches_expected
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import SplitbrainError, report_unexpected
 from splitbrain.results.drill.outputs import record_json
@@ -384,7 +383,7 @@ def record_of(
     elif result.verdict == scenario.expect == "valid" and absent and not missed:
         reason = "no-figure"
     missed += absent
-    if result.invalid and scenario.kinds and not matches_expected(scenario.kinds, kinds):
+    if result.invalid and scenario.kinds and set(scenario.kinds).isdisjoint(kinds):
         missed += (
             f"found {', '.join(kinds)}, but expected one of: {', '.join(scenario.kinds)}",
         )
@@ -400,5 +399,5 @@ def record_of(
         figures=figures,
         operations=result.operations,
         directory=directory,
-        again=result.again,
+        again=result.repeat_command,
     )

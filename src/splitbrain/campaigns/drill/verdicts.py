@@ -19,7 +19,6 @@ from typing import Any
 
 from splitbrain.campaigns.drill.form import ACCEPT_KEYS, Accept
 from splitbrain.campaigns.drill.matrix import Scenario
-from splitbrain.checkers.kinds import matches_expected
 from splitbrain.checkers.verdict import Result
 from splitbrain.results.drill.record import (
     STATUSES,
@@ -53,7 +52,7 @@ def run_status(run: RunRecord, scenario: Scenario) -> Status:
         missed, absent = shortfalls(scenario.accept, run.figures)
         return "failed" if missed else "unknown" if absent else "passed"
     if scenario.expect == "invalid" and scenario.kinds:
-        return "passed" if matches_expected(scenario.kinds, run.kinds) else "failed"
+        return "failed" if set(scenario.kinds).isdisjoint(run.kinds) else "passed"
     return "passed"
 
 

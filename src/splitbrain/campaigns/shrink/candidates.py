@@ -6,7 +6,7 @@ a schedule. A schedule has *controls*, which keep its times and change one thing
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -166,7 +166,7 @@ class Candidates:
 
     def _random_load(self, spec: TestSpec) -> TestSpec:
         """Remove the faults, and keep the workload and the seed."""
-        load = without_faults(spec, self._promises.catalog.overridden_options)
+        load = without_faults(spec)
         if spec.sequences and not self.has_existing_nodes:
             options = {**RunOptions.named(spare_clients=True), **load.options}
             rate_hz = spec.rate_hz and max(spec.rate_hz, _SEQUENCE_RATE_HZ)
@@ -327,10 +327,10 @@ def _by_promise(faults: Sequence[Fault]) -> list[str]:
     return sorted(recent_first, key=lambda name: name.startswith(_TIMING_PREFIXES))
 
 
-def without_faults(spec: TestSpec, plugin_options: Collection[str]) -> TestSpec:
+def without_faults(spec: TestSpec) -> TestSpec:
     """Remove all faults and their options, except those whose names belong to a plugin."""
     unused = RANDOM_FAULT_OPTIONS | SequenceOptions.declarations().keys()
-    load = without_options(spec, unused.difference(plugin_options))
+    load = without_options(spec, unused)
     load = replace(load, nemesis=(), nemesis_interval_s=None, sequences=(), schedule=())
     return _without_required(load)
 

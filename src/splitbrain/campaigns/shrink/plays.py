@@ -24,11 +24,8 @@ def shorter_plays(
 ) -> Iterator[tuple[str, TestSpec]]:
     """Yield the last plays before a time alone, and then with those whose state they may need."""
     plays = plays_of(run.history) if run.spec.sequences else ()
-    is_overridden = (
-        not SequenceOptions.declarations().keys().isdisjoint(catalog.overridden_options)
-    )
     count = sum(play.begin_ns <= until_ns for play in plays)
-    if len(plays) < 2 or is_overridden:
+    if len(plays) < 2:
         return
     for index in reversed(range(max(0, count - _SINGLE_PLAYS), count)):
         change = f"with only {plays[index].sequence}, variant {plays[index].variant}"

@@ -104,7 +104,7 @@ class Promises:
         optional = RANDOM_FAULT_OPTIONS | _LOAD | _TIMING | _BOOKKEEPING
         if kind not in (NODE_CRASH, DIVERGENCE, NOT_RECOVERED):
             optional |= RunOptions.named(strict_nodes=True).keys()
-        self._optional = self._settings.union(optional.difference(catalog.overridden_options))
+        self._optional = self._settings.union(optional)
 
     def _is_varied(self, name: str) -> bool:
         """Whether the system lets hunts vary an option. Any other one may be required for safety."""

@@ -100,7 +100,7 @@ def _result_of(run: StoredRun, result: Result, catalog: Catalog) -> RunResult:
         sentence=result.summary,
         operations=run.operations,
         seconds=run.history[-1].time_ns / 1e9,
-        again="",
+        repeat_command="",
         cause=cause_of(run, result, parts_of(run.spec, catalog)),
         in_memory=run,
     )

@@ -31,7 +31,7 @@ from splitbrain.checkers.linearizable.model import (
     make_model,
     require_same_keys,
 )
-from splitbrain.checkers.linearizable.model_contract import run_with_values, with_contract
+from splitbrain.checkers.linearizable.model_contract import with_contract
 from splitbrain.checkers.linearizable.model_scope import scope_by_model
 from splitbrain.checkers.linearizable.objects import OBJECTS
 from splitbrain.checkers.linearizable.version_order import (
@@ -118,11 +118,12 @@ class LinearizableChecker:
         self, history: History, options: Mapping[str, Any], budget: Budget
     ) -> LinearizableResult:
         with _original_events(history):
-            return run_with_values(self.model, partial(self._check, history, options, budget))
+            return self._check(history, options, budget)
 
     def _check(
-        self, history: History, options: Mapping[str, Any], budget: Budget, model: Model
+        self, history: History, options: Mapping[str, Any], budget: Budget
     ) -> LinearizableResult:
+        model = self.model
         settings = CheckSettings.of(
             options,
             engine=self.engine,
@@ -221,11 +222,9 @@ class LinearizableChecker:
         # Imported here because it loads numpy.
         from splitbrain.checkers.linearizable.coarse_clocks import decide_instants
 
-        def run(model: Model) -> tuple[str, Any]:
-            return decide_instants(*prepared(history, model, self.order, is_file=True), budget)
-
         with _original_events(history):
-            return run_with_values(self.model, run)
+            arguments = prepared(history, self.model, self.order, is_file=True)
+            return decide_instants(*arguments, budget)
 
 
 def _observations(keys: HistoryKeys, model: Model) -> tuple[Observation, ...]:

@@ -9,9 +9,13 @@ Without these checks, such a mistake would surface as a ``TypeError`` deep insid
 
 from __future__ import annotations
 
-import copy
+import inspect
+import re
 from collections.abc import Callable, Collection, Mapping
-from typing import Any, Final, TypeVar, cast
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -19,7 +23,6 @@ from splitbrain.checkers.linearizable.model import Action, Model, State
 from splitbrain.checkers.linearizable.sequential_object import (
     SequentialObject,
     custom_classes,
-    reads_values,
 )
 from splitbrain.checkers.result_text import show
 from splitbrain.errors import BadOperation, RequestError, describe_origin, mistake_in
@@ -27,8 +30,10 @@ from splitbrain.history.history import Frozen, History, freeze
 from splitbrain.history.op import Op
 
 _TEXT_MAX: Final = 200
-
-T = TypeVar("T")
+_MARKER_TEST: Final = re.compile(
+    r"""\bFrozen\.(TRUE|FALSE|MAP)\b|\b(str|repr)\([\w.\[\]"']+\) *[=!]= *["'](true|false)["']"""
+)
+"""A model with such a test misreads booleans or maps without raising, so its verdict is wrong."""
 
 
 def with_contract(model: Any) -> Model:
@@ -47,26 +52,24 @@ def with_contract(model: Any) -> Model:
             f"{describe_origin(model)} is not a model: it is missing "
             f"{', '.join(missing_methods)}. Derive it from splitbrain.SequentialObject"
         )
+    for base in custom_classes(type(model)) if isinstance(model, SequentialObject) else ():
+        if names := vars(base).keys() & {"as_value", "has_plain_values"}:
+            raise TypeError(
+                f"{describe_origin(model)} defines {min(names)}, which splitbrain uses to convert "
+                "the values of a history. Rename your attribute"
+            )
     return model if type(model).__module__.startswith("splitbrain.") else _CheckedModel(model)
 
 
-def run_with_values(model: Model, run: Callable[[Model], T]) -> T:
-    """Call ``run(model)``, and retry with the other form of values if a custom model raises.
-
-    For example, a model written for the markers of ``freeze`` reads a map as ``dict(value[1:])``.
-    If the retry also fails, the first error is raised.
-    """
-    try:
-        return run(model)
-    except RequestError as error:
-        if not isinstance(model, _CheckedModel) or not model.may_need_other_values:
-            raise
-        inner = copy.copy(model.inner)
-        vars(inner)["_swaps_values"] = True
-        try:
-            return run(_CheckedModel(inner))
-        except RequestError:
-            raise error from None
+@cache
+def _marker_test(model: type) -> str | None:
+    """Return the test in a model's source files that only a marker of ``freeze`` can pass."""
+    for base in custom_classes(model):
+        with suppress(OSError, TypeError):  # the class was not defined in a file
+            source = Path(inspect.getfile(base)).read_text("utf-8", errors="replace")
+            if found := _MARKER_TEST.search(source):
+                return found[0]
+    return None
 
 
 def _is_hashable(value: Any) -> bool:
@@ -116,6 +119,12 @@ def _has_booleans(frozen: Any) -> bool:
     return frozen is Frozen.TRUE or frozen is Frozen.FALSE
 
 
+def _has_markers(frozen: Any) -> bool:
+    if isinstance(frozen, tuple | frozenset):
+        return any(map(_has_markers, frozen))
+    return isinstance(frozen, Frozen)
+
+
 class _CheckedModel:
     """Calls the model ``inner`` and checks what it returns.
 
@@ -133,8 +142,8 @@ class _CheckedModel:
         self._invocations: dict[Action, Op] = {}
         """The first invocation of each action."""
         self._is_plain = isinstance(inner, SequentialObject) and inner.has_plain_values()
-        self.may_need_other_values = False
-        """Whether the model has raised an exception that the form of its values may explain."""
+        kind: type = type(inner)
+        self._marker_test = _marker_test(kind) if self._is_plain else None
         self._plain_actions: dict[Action, Action] = {}
         self._has_boolean_requests = False
         has_own_actions = any("action" in vars(base) for base in custom_classes(type(inner)))
@@ -142,7 +151,17 @@ class _CheckedModel:
             self.drained, self.left_over = self._drained, inner.left_over
 
     def init(self) -> State:
-        return self._exact(self._call("init", None, lambda: ""))
+        state = self._call("init", None, lambda: "")
+        self._reject_marker_test(state, "init", None)
+        return self._exact(state)
+
+    def _reject_marker_test(self, value: Any, method: str, invoke: Op | None) -> None:
+        if self._marker_test is not None and _has_markers(freeze(value)):
+            problem = (
+                f"its file contains {self._marker_test}, but a model receives booleans as True "
+                "and False, and maps as dictionaries. Test the value itself, as in 'value is True'"
+            )
+            raise self._error(method, invoke, lambda: "", problem)
 
     def step(self, state: State, action: Action) -> State | None:
         def situation() -> str:
@@ -180,6 +199,7 @@ class _CheckedModel:
 
     def _registered(self, action: Action, invoke: Op) -> Action:
         if self._is_plain:
+            self._reject_marker_test(action, "apply", invoke)
             plain_action, action = action, freeze(action)
             self._plain_actions.setdefault(action, plain_action)
             self._has_boolean_requests |= _has_booleans(action[1:2])
@@ -207,8 +227,6 @@ class _CheckedModel:
             raise
         except Exception as error:  # noqa: BLE001 (any exception from a plugin)
             problem = mistake_in(error) or str(error)
-            is_object = isinstance(self.inner, SequentialObject)
-            self.may_need_other_values = is_object and reads_values(type(self.inner))
         raise self._error(method, invoke, situation, problem)
 
     def _error(

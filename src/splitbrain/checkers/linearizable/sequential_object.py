@@ -19,17 +19,13 @@ result.
 
 from __future__ import annotations
 
-import dis
-from collections.abc import Collection, Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Collection, Mapping
 from functools import cache, cached_property
-from types import CodeType, FunctionType
 from typing import Any, Final, NoReturn
 
 from splitbrain.checkers.linearizable.model import NIL, Action, State
 from splitbrain.checkers.result_text import excerpt, show, unknown_function
 from splitbrain.checkers.scope import splits_by_key
-from splitbrain.env.plugin_attributes import BaseAttributes, declarations
 from splitbrain.errors import RequestError
 from splitbrain.history.edn_data import KeyedMap, edn_text
 from splitbrain.history.failed_cas import is_mismatch
@@ -51,13 +47,6 @@ class _Any:
 
 ANY: Final = _Any()
 """The result of an indeterminate call.  ``apply`` can also return it to accept any result."""
-
-_ATTRIBUTES: Final = BaseAttributes(
-    original="""
-        action apply describe family functions init initial name observing ordered_by split step
-    """,
-    helpers="as_value has_plain_values",
-)
 
 
 class SequentialObject:
@@ -85,11 +74,6 @@ class SequentialObject:
     initial: Any = None
     ordered_by: str | None = None
     family: str | None = None
-    _swaps_values = False
-
-    def __init_subclass__(cls, **keywords: Any) -> None:
-        super().__init_subclass__(**keywords)
-        _ATTRIBUTES.separate(cls)
 
     def __init__(self, *, initial: Any = None) -> None:
         """Create the model.  ``initial`` overrides the initial state of the class."""
@@ -105,7 +89,7 @@ class SequentialObject:
     def has_plain_values(self) -> bool:
         """Return whether ``apply`` receives booleans and maps as such, not as internal markers."""
         model: type = type(self)
-        return takes_plain_values(model) != self._swaps_values
+        return _reads_values(model)
 
     def apply(self, state: Any, f: str, value: Any) -> tuple[Any, Any] | None:
         """Return the next state and the result of an operation, or None if it is impossible.
@@ -139,20 +123,9 @@ class SequentialObject:
         state_after: State = NIL if new_state is None else new_state
         if is_failed_cas and result is not False and result is not Frozen.FALSE:
             return state if state_after == state and result is not True else None
-        if observed is ANY or result is ANY or self._is_result(result, observed):
+        if observed is ANY or result is ANY or _is_result(self, result, observed):
             return state_after
         return None
-
-    def _is_result(self, result: Any, observed: Any) -> bool:
-        if not self.has_plain_values():
-            return bool(freeze(result) == observed)
-        if is_same_result(result, observed):
-            return True
-        if not isinstance(observed, PlainMap) or observed.keys() - {"value"} != {
-            self.ordered_by
-        }:
-            return False
-        return is_same_result(result, observed.get("value"))
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
         """Return the action of a call, or None for a failed call or a read with no known result.
@@ -182,6 +155,16 @@ class SequentialObject:
         argument = "" if value is None else f" {show(value)}"
         shows_nothing = result is ANY or (value is not None and result == value)
         return f"{f}{argument}" if shows_nothing else f"{f}{argument} -> {show(result)}"
+
+
+def _is_result(model: SequentialObject, result: Any, observed: Any) -> bool:
+    if not model.has_plain_values():
+        return bool(freeze(result) == observed)
+    if is_same_result(result, observed):
+        return True
+    if not isinstance(observed, PlainMap) or observed.keys() - {"value"} != {model.ordered_by}:
+        return False
+    return is_same_result(result, observed.get("value"))
 
 
 def applies_mismatches(model: SequentialObject) -> bool:
@@ -304,9 +287,7 @@ def plain_value(value: Any) -> Any:
     "0" in a run directory.  Lookups and comparisons accept both, which keeps the verdict
     independent of the format.
 
-    Bundled models use ``freeze`` instead, which represents booleans and maps by markers.  For
-    compatibility, so does a custom model whose code refers to those markers.  If a model raises an
-    exception on one form, ``model_contract`` tries the other.
+    Bundled models use ``freeze`` instead, which represents booleans and maps by markers.
     """
     if type(value) in (list, tuple):
         return tuple([plain_value(item) for item in value])
@@ -362,67 +343,9 @@ def custom_classes(model: type) -> list[type]:
     ]
 
 
-def reads_values(model: type) -> bool:
+@cache
+def _reads_values(model: type) -> bool:
     """Return whether a model's values are read by custom code, and not by a family's engine."""
     names = {name for base in custom_classes(model) for name in vars(base)}
     has_family = vars(model).get("family") is not None
     return not has_family and not names.isdisjoint(("apply", "step", "action", "init"))
-
-
-@cache
-def takes_plain_values(model: type) -> bool:
-    """Return whether a model's values are read by custom code that does not expect markers."""
-    members = [
-        member for base in custom_classes(model) for member in declarations(base).values()
-    ]
-    return reads_values(model) and not _refers_to_markers(members, set())
-
-
-def _refers_to_markers(thing: Any, visited: set[int]) -> bool:
-    """Return whether a constant, or a custom function through its globals, refers to a marker."""
-    if thing is Frozen or isinstance(thing, Frozen):
-        return True
-    if id(thing) in visited:
-        return False
-    visited.add(id(thing))
-    parts: list[Any] = []
-    if isinstance(thing, staticmethod | classmethod):
-        parts = [thing.__func__]
-    elif isinstance(thing, dict):
-        parts = [*thing, *thing.values()]
-    elif isinstance(thing, list | tuple | set | frozenset):
-        parts = [*thing]
-    elif isinstance(thing, FunctionType) and not str(thing.__module__).startswith(
-        "splitbrain."
-    ):
-        for code in _nested_code(thing.__code__):
-            if "Frozen" in code.co_names or _compares_marker_text(code):
-                return True
-            parts += [thing.__globals__.get(name) for name in code.co_names]
-        with suppress(ValueError):  # a closure variable has no value yet
-            parts += [cell.cell_contents for cell in thing.__closure__ or ()]
-    elif callable(thing) and hasattr(thing, "__wrapped__"):
-        parts = [thing.__wrapped__]
-    return any(_refers_to_markers(part, visited) for part in parts)
-
-
-def _compares_marker_text(code: CodeType) -> bool:
-    """Return whether the code has a test like ``str(value) == "true"``, which no boolean passes."""
-    if {"str", "repr"}.isdisjoint(code.co_names) or "lower" in code.co_names:
-        return False
-    instructions = list(dis.get_instructions(code))
-    return any(
-        call.opname == "CALL"
-        and text.argval in ("true", "false")
-        and test.opname == "COMPARE_OP"
-        for call, text, test in zip(
-            instructions, instructions[1:], instructions[2:], strict=False
-        )
-    )
-
-
-def _nested_code(code: CodeType) -> Iterator[CodeType]:
-    yield code
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _nested_code(constant)

@@ -61,10 +61,6 @@ class Waiter(NamedTuple):
         elif self.request is not None:
             emit(effects.Reject(self.sender, self.request, error))
 
-    def refuse(self, error: RegionError, emit: Emit) -> None:
-        """An older name for ``reject``."""
-        self.reject(error, emit)
-
 
 class Proposals:
     """The clients that are waiting for one region's log entries. ``count`` is their number."""

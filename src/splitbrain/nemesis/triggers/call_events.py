@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from splitbrain.substrates.local.testbed import LocalTestbed
 
 _SIDES: Final = {held: side for side, held in PROXY_SIDES.items()}
-_FORMERLY_BYTES: Final = ("grpc", "amqp", "mongodb")
-"""Schedules of version 0.1.0 wait for the calls of these protocols by the signature ``bytes``."""
 
 
 class _Call(NamedTuple):
@@ -239,12 +237,8 @@ class CallWait:
     def _matches(self, event: Event, call: _Call) -> bool:
         pattern = self._patterns.get(event) or event.call_pattern
         names = self._gates.names
-        signatures = (
-            [call.signature, "bytes"] if call.protocol in _FORMERLY_BYTES else [call.signature]
-        )
-        return event.side == call.side and any(
-            pattern.matches(names(call.caller), names(call.callee), signature, call.outcome)
-            for signature in signatures
+        return event.side == call.side and pattern.matches(
+            names(call.caller), names(call.callee), call.signature, call.outcome
         )
 
     def _point(self, call: _Call) -> str:

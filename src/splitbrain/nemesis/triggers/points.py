@@ -114,7 +114,7 @@ def names_of(at: Any) -> tuple[str, ...]:
 
 def trigger_point_names(places: Mapping[str, CoveragePoint]) -> tuple[str, ...]:
     """Return the names of the coverage points that are also trigger points."""
-    return tuple(name for name, place in places.items() if place.moment)
+    return tuple(name for name, place in places.items() if place.trigger)
 
 
 def supports_trigger_points(system: SystemUnderTest, substrate: Substrate) -> bool:

@@ -108,11 +108,12 @@ def parse_arguments(arguments: Mapping[str, Any], *, own_process: bool) -> Check
     """
     types = dict(_option_types())
     del types["initial_is_nil"], types["own_process"]
-    types |= {"txn": TxnModel, "guarantee": types["promise"]}
+    types["guarantee"] = types.pop("promise")
+    types["txn"] = TxnModel
     values: dict[str, Any] = {}
     for name, value in arguments.items():
         if name not in types:
-            raise UnknownName("argument", name, {*types, "load"} - {"promise"})
+            raise UnknownName("argument", name, {*types, "load"})
         if value is not None:
             values[name] = _parse_value(name, value, types[name])
     if math.isinf(values.get("budget_mb", 0) * (1 << 20)):
@@ -124,11 +125,6 @@ def parse_arguments(arguments: Mapping[str, Any], *, own_process: bool) -> Check
             raise RequestError("--txn and --model cannot be used together; remove one of them")
         values["model"] = values.pop("txn")
     if "guarantee" in values:
-        if "promise" in values:
-            raise RequestError(
-                "the argument 'promise' is an older name for 'guarantee', and both were "
-                "given; remove 'promise'"
-            )
         values["promise"] = values.pop("guarantee")
     initial_is_nil = "initial" in arguments and arguments["initial"] is None
     return CheckOptions(**values, initial_is_nil=initial_is_nil, own_process=own_process)

@@ -258,7 +258,6 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         names: the links that the trap observes, for ``arm``. For ``watch``, all links whose calls
             are reported from now on.
         connections: for ``watch``, whether new connections are also reported.
-        old_signatures: for ``watch``, the links on which HTTP/2, AMQP and MongoDB are not parsed.
         catalog: for ``watch``, which SQL views and functions may write.
         random_names: for ``watch``, further parts of signatures to mask.
         triggers: all calls that are held from now on, for ``triggers``.
@@ -276,7 +275,6 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     trap: TrapSpec = TrapSpec()
     names: tuple[str, ...] = ()
     connections: bool = False
-    old_signatures: tuple[str, ...] = ()
     catalog: SqlCatalog = NO_CATALOG
     random_names: RandomNames = NO_RANDOM_NAMES
     triggers: tuple[Trigger, ...] = ()

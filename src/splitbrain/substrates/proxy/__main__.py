@@ -95,7 +95,6 @@ class _Server:
                     raise KeyError(name)
             self._watch.links = frozenset(request.names)
             self._watch.connections = request.connections
-            self._watch.old_signatures = request.old_signatures
             self._watch.catalog = request.catalog
             self._watch.random_names = request.random_names
             self._watch.plumbing = 0

@@ -90,7 +90,6 @@ class Proxies:
         listener: Callable[[HeldCall], None],
         *,
         connections: bool = False,
-        old_signatures: Sequence[str] = (),
         catalog: SqlCatalog = NO_CATALOG,
         random_names: RandomNames = NO_RANDOM_NAMES,
     ) -> None:
@@ -107,7 +106,6 @@ class Proxies:
                 op="watch",
                 names=tuple(names),
                 connections=connections,
-                old_signatures=tuple(old_signatures),
                 catalog=catalog,
                 random_names=random_names,
             )

@@ -376,10 +376,7 @@ class Link:
             return None
         from splitbrain.substrates.proxy.protocols.detection import ConnectionParser  # is slow
 
-        parser = ConnectionParser(
-            has_old_signatures=self.spec.name in self._watch.old_signatures,
-            catalog=self._watch.catalog,
-        )
+        parser = ConnectionParser(catalog=self._watch.catalog)
         return ParsedConnection(self.spec.name, parser, self._watch, reset)
 
     def set(self, state: LinkState) -> None:

@@ -46,7 +46,6 @@ class CallWatch:
     Attributes:
         links: the names of the links whose calls are reported.
         connections: whether their new connections are also reported, at the client's first bytes.
-        old_signatures: the links whose new connections are parsed as in version 0.1.0.
         catalog: is passed to the parsers of new connections.
         random_names: masks the signatures of all calls.
         plumbing: how many exchanges on these links were not calls, such as logins.
@@ -58,7 +57,6 @@ class CallWatch:
     ) -> None:
         self.links: frozenset[str] = frozenset()
         self.connections = False
-        self.old_signatures: tuple[str, ...] = ()
         self.catalog = NO_CATALOG
         self.random_names = NO_RANDOM_NAMES
         self.plumbing = 0

@@ -43,7 +43,7 @@ class ClientProgramOptions(Options, owner="client-program"):
     )
     check_client_seconds: float = option(
         300,
-        "Seconds that check-client-replies may take, after the system has become ready.",
+        "Seconds that the requests of 'splitbrain check-client' may take, once the system is ready.",
         between=(0.001, NUMBER_MAX),
     )
     queue_guarantee: Literal["linearizable", "fifo", "exactly-once", "at-least-once"] | None = (
@@ -84,7 +84,7 @@ def argv_of(spec: TestSpec) -> list[str]:
 def with_declared_operations(spec: TestSpec) -> TestSpec:
     """Store the operations that a new test's program declares, unless an option lists them."""
     names = OperationOptions.declarations().keys()
-    is_taken = not names.isdisjoint((*spec.options, *spec.shadowed_options))
+    is_taken = not names.isdisjoint(spec.options)
     if is_taken or not has_client_program(spec) or spec.is_simulated:
         return spec
     if operations := declared_in(_dry_start(spec).line):

@@ -451,14 +451,10 @@ class SweepAttempt:
         has_programs = bool(application.programs)
         early_steps = [step for step in self.schedule.steps if step.point.is_startup]
         self._triggers.update(early_steps, may_act=False)
-        unparsed_links = [
-            link for ends in self._habits.old_signatures for link in self._triggers.links(*ends)
-        ]
         await application.proxies.watch(
             links,
             self._on_call,
             connections=has_programs,
-            old_signatures=unparsed_links,
             catalog=self._habits.catalog,
             random_names=self._habits.random_names,
         )

@@ -62,7 +62,6 @@ class Habits:
     """What the application does by itself, as the attempts without faults have shown.
 
     Attributes:
-        old_signatures: the callers and callees whose calls a repeat command names ``bytes``.
         work_s: the longest time for which the application has worked before a check.
         late_polls: the idle calls that begin only with the test.
         unprompted: the fingerprints of calls that can coincide with a check, which does not cause them.
@@ -81,7 +80,6 @@ class Habits:
     """
 
     exclusions: Exclusions
-    old_signatures: frozenset[tuple[str, str]] = frozenset()
     idle: IdleCalls = field(default_factory=IdleCalls)
     work_s: float = 0.0
     late_polls: set[Name] = field(default_factory=set)

@@ -118,7 +118,7 @@ class HabitRecorder:
             except _TracerError as error:
                 beginning.restore()
                 habits = self._habits
-                vars(habits).update(vars(Habits(habits.exclusions, habits.old_signatures)))
+                vars(habits).update(vars(Habits(habits.exclusions)))
                 self._trials.give_up_tracers(str(error))
                 self._trials.disowns_attempts = True
                 self._checkpoint = _Checkpoint(self._trials, None)

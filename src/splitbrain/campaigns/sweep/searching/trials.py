@@ -104,11 +104,7 @@ class SweepTrials:
         self.unkillable = set[str]() if kills_client else {CLIENT}
         self.plan = SweepPlan(settings, application.protected, self.unkillable)
         self.plan.targets.repeats_last_request = has_check
-        names = [step.point.name for step in (only or NO_FAULTS).steps]
-        unparsed = frozenset(
-            (name.caller, name.callee) for name in names if name.signature == "bytes"
-        )
-        self.habits = Habits(Exclusions(settings.exclude), unparsed)
+        self.habits = Habits(Exclusions(settings.exclude))
         self.findings = SweepFindings(is_single=only is not None, has_check=has_check)
         self.may_preload = settings.preload and only is None
         self.bypasses = gaps.BypassTally(application.protected, self.habits.exclusions)

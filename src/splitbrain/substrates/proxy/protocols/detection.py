@@ -37,8 +37,6 @@ class ConnectionParser:
     """A ``Parser`` for any connection. It falls back to exchanges at bytes that it cannot parse.
 
     Args:
-        has_old_signatures: whether HTTP/2, AMQP and MongoDB are divided into exchanges, in the way that
-            the repeat commands of version 0.1.0 count them.
         catalog: which SQL views and functions may write.
     """
 
@@ -46,11 +44,9 @@ class ConnectionParser:
         self,
         clock: Callable[[], float] = time.monotonic,
         *,
-        has_old_signatures: bool = False,
         catalog: SqlCatalog = NO_CATALOG,
     ) -> None:
         self._clock = clock
-        self._has_old_signatures = has_old_signatures
         self._catalog = catalog
         self._client = ByteStream()
         self._server = ByteStream()
@@ -99,10 +95,6 @@ class ConnectionParser:
         return stream.drain(), b""
 
     def _adopt(self, conversation: Conversation) -> None:
-        was_unparsed = isinstance(conversation, http2.Http2 | amqp.Amqp | mongodb.MongoDB)
-        if self._has_old_signatures and was_unparsed:
-            self._clock = lambda: 0.0  # pauses did not begin an exchange
-            raise Unreadable
         if self._conversation is None:
             self._conversation = conversation
 

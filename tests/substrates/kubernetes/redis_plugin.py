@@ -1,6 +1,5 @@
-"""A current and an old plugin for Redis, whose blocking methods connect to the given addresses."""
+"""A plugin for Redis, whose blocking methods connect to the given addresses."""
 
-import asyncio
 import json
 
 import redis
@@ -54,12 +53,4 @@ class Hashes(sb.SystemUnderTest):
                 server.delete(self.namespace)
 
 
-class OldHashes(sb.EndpointSystem):
-    name = "old-hashes"
-    client = Client
-
-    async def leads(self, address):
-        return await asyncio.to_thread(is_primary, address)
-
-
-SYSTEMS = {"hashes": Hashes, "old-hashes": OldHashes}
+SYSTEMS = {"hashes": Hashes}
