@@ -108,7 +108,7 @@ def test_the_order_of_arms_rotates_with_each_seed(write):
 
 def test_an_experiment_writes_its_record_page_and_claims(write, tmp_path):
     claims = tmp_path / "claims.md"
-    words = ["--store", tmp_path / "store", "--claims", claims, "--json", "--jobs", 1]
+    words = ["--results-dir", tmp_path / "store", "--claims", claims, "--json", "--jobs", 1]
     result = splitbrain("experiment", write(EXPERIMENT), *words)
     assert result.exit_code == 0, result.output
     record = json.loads(result.stdout)

@@ -64,7 +64,7 @@ def test_the_report_of_a_plugin_names_the_leader_and_the_next_commands(tmp_path)
     page = result.report.read_text()
     assert f"splitbrain shrink {result.directory} --load" in page
     assert " --pdb n" in page
-    assert "answered-share" not in page + result.again
+    assert "answered-share" not in page + result.repeat_command
 
 
 @pytest.mark.parametrize("time_limit", [3, 6])

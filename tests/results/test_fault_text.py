@@ -90,7 +90,7 @@ def test_the_history_alone_describes_the_fault_of_a_plugin(
         time_limit=8,
         seed=1,
         nodes=1,
-        store=tmp_path,
+        results_dir=tmp_path,
     )
     band = bands_of(result.history)[0]
     assert (describe(band), fault_count(band.wording, 2)) == (text, count)

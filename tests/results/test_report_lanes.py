@@ -75,7 +75,8 @@ def test_seeded_bugs_appear_as_overlaps(
     tmp_path: Path, arguments, seconds, two_leases, two_issuers
 ):
     run_arguments = (
-        f"--on sim --seed 1 -o trigger-seconds=0 --time-limit {seconds} --store {tmp_path}"
+        f"--on sim --seed 1 -o trigger-seconds=0 --time-limit {seconds} "
+        f"--results-dir {tmp_path}"
     )
     CliRunner().invoke(main, ["run", *arguments.split(), *run_arguments.split()])
     run = read_run(tmp_path / "latest")

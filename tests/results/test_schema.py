@@ -95,7 +95,7 @@ def test_outputs_of_real_runs_match_the_schemas(verdict: str, tmp_path: Path) ->
         20,
         "--seed",
         1,
-        "--store",
+        "--results-dir",
         tmp_path,
         "--json",
         *RUNS[verdict],
@@ -143,7 +143,7 @@ expect = "invalid"
 def test_drill_outputs_match_the_schemas(tmp_path: Path) -> None:
     file = tmp_path / "d.toml"
     file.write_text(DRILL)
-    code, output = run_command("drill", file, "--store", tmp_path / "store", "--json")
+    code, output = run_command("drill", file, "--results-dir", tmp_path / "store", "--json")
     assert (code, output["exit"]) == (1, 1)
     strict_validator("drill").validate(output)
     record = json.loads((Path(output["directory"]) / "drill.json").read_text())

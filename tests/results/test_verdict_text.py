@@ -669,7 +669,8 @@ def test_verdicts_of_seeded_bugs_are_well_formed(
     arguments = f"run {workload} --on sim --bug {bug} --nodes 1 --time-limit 2 --seed 1"
     arguments += " -o commit-path=2pc"
     assert (
-        CliRunner().invoke(main, [*arguments.split(), "--store", str(tmp_path)]).exit_code == 1
+        CliRunner().invoke(main, [*arguments.split(), "--results-dir", str(tmp_path)]).exit_code
+        == 1
     )
     run = read_run(next(tmp_path.glob("**/result.json")).parent)
     assert run.result is not None

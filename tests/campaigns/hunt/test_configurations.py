@@ -77,7 +77,7 @@ def test_async_commits_fall_back_beyond_their_safe_window(window_ms):
     )
     run = run_in_memory(spec, CATALOG)
     assert run.result.verdict == "valid"
-    assert ("client-path-fell-back" in run.places) == (window_ms == 0)
+    assert ("client-path-fell-back" in run.coverage) == (window_ms == 0)
 
 
 def test_client_timeout_is_long_if_every_majority_includes_a_slow_store():

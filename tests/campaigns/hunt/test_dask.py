@@ -137,7 +137,7 @@ def test_a_worker_simulates_a_python_program_as_this_process_does(cluster: Clust
         workers.start(task)
         wait_until(lambda: replies.extend(workers.replies(0.1)) or replies)
     remote, local = replies[0], perform(task, catalogs)
-    assert remote.value.places == local.value.places != {}
+    assert remote.value.coverage == local.value.coverage != {}
     assert remote.value.result.summary == local.value.result.summary
     assert remote.value.seconds == local.value.seconds
 
@@ -201,7 +201,7 @@ def test_worker_with_different_code_is_rejected_even_if_it_joins_later(
             wait_until(lambda: workers.replies(0.2))
         changed.write_text(original)  # the worker has not been restarted
         result = CliRunner().invoke(
-            main, ["hunt", "--dask", cluster.address, "--store", str(other)]
+            main, ["hunt", "--dask", cluster.address, "--results-dir", str(other)]
         )
         assert result.exit_code == 4
         assert re.search(differs, result.output)

@@ -95,8 +95,8 @@ def run_with(cause: Cause | None, task: Run | Report) -> RunResult | BrokenRun:
         sentence="",
         operations=1,
         seconds=10,
-        again="",
-        places={"leader-changed": 3, "never": 0},
+        repeat_command="",
+        coverage={"leader-changed": 3, "never": 0},
         digest="d",
         details=(f"seed {task.spec.seed}",),
     )

@@ -76,7 +76,7 @@ def test_a_plugin_shares_its_cluster_only_if_the_data_stays_apart(ignores_prefix
     ]
     assert not any(result.invalid for result in results)
     for result in results:
-        assert f"splitbrain run {result.spec.workload} " in result.again
+        assert f"splitbrain run {result.spec.workload} " in result.repeat_command
         assert (result.directory / "logs/n1.log").exists()
     assert len(list((tmp_path / "runs").glob("*/*/config"))) == 1  # only one run had nodes
 

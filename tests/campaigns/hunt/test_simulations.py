@@ -102,7 +102,7 @@ def test_a_violated_invariant_does_not_count_from_outside():
 
     assert run_with({}).result.checkers["node-invariants"].verdict == "invalid"
     run = run_with(OUTSIDE)
-    assert (run.verdict, any(run.places.values())) == ("valid", False)
+    assert (run.verdict, any(run.coverage.values())) == ("valid", False)
     assert not any("start_ts" in (op.ext or {}) for op in run.history)
     assert not any(op.f == "dump" and op.type == "ok" for op in run.history)
 

@@ -54,7 +54,7 @@ def serving() -> Serve:
 
     @contextmanager
     def serving(store: Path, *options: str) -> Iterator[str]:
-        command = [sys.executable, "-m", "splitbrain", "serve", "--store", str(store)]
+        command = [sys.executable, "-m", "splitbrain", "serve", "--results-dir", str(store)]
         process = subprocess.Popen(
             [*command, "--port", "0", *options],
             stdout=subprocess.PIPE,

@@ -52,14 +52,14 @@ def test_a_certificate_encrypts_the_token_and_its_cookie(serving, store, tmp_pat
         (["--host", "192.0.2.7"], 4, "192.0.2.7 is not an address of this machine"),
         (["--host", "0.0.0.0", "--port", "0"], 2, "--host 0.0.0.0 accepts connections from other"),
         (["--certfile", __file__], 2, "cannot load --certfile"),
-        (["--store", "nowhere"], 2, "nowhere: no such directory. Specify the results directory with"),
+        (["--results-dir", "nowhere"], 2, "nowhere: no such directory. Specify the results directory"),
     ],
 )  # fmt: skip
 def test_startup_errors_are_one_line(store, options, code, message):
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
         arguments = [option.format(taken=port) for option in options]
-        result = CliRunner().invoke(main, ["serve", "--store", str(store), *arguments])
+        result = CliRunner().invoke(main, ["serve", "--results-dir", str(store), *arguments])
     assert result.exit_code == code
     assert result.stderr.startswith(f"splitbrain: {message.format(taken=port)}")
     assert result.stderr.count("\n") == 1
@@ -67,7 +67,7 @@ def test_startup_errors_are_one_line(store, options, code, message):
 
 def test_missing_extra_prints_the_install_command(monkeypatch, store):
     monkeypatch.setitem(sys.modules, "starlette", None)
-    result = CliRunner().invoke(main, ["serve", "--store", str(store)])
+    result = CliRunner().invoke(main, ["serve", "--results-dir", str(store)])
     assert result.exit_code == 4
     assert "To install it, run: " in result.stderr
     assert "'uvicorn" in result.stderr

@@ -17,7 +17,7 @@ def run(workload, system, tmp_path, *, is_broken=False, options=None):
         rate=60,
         seed=1,
         options=options or {},
-        store=tmp_path,
+        results_dir=tmp_path,
     )
 
 

@@ -44,7 +44,14 @@ class Strict(Store):
 
 
 def run(system, options=None, time_limit=1):
-    settings = {"on": "sim", "nodes": 1, "rate": 20, "concurrency": 2, "seed": 1, "store": None}
+    settings = {
+        "on": "sim",
+        "nodes": 1,
+        "rate": 20,
+        "concurrency": 2,
+        "seed": 1,
+        "results_dir": None,
+    }
     return sb.run(
         "append", system=system, options=options or {}, time_limit=time_limit, **settings
     )

@@ -226,8 +226,7 @@ class Hunt:
         """The ``ConfigurationChoice.step`` of each unfinished run, by the number of its task."""
         self._limits: dict[str, Entry] = {}
         """The limits of the runs, by their text without its numbers."""
-        overridden = catalogs.of(self._example.load).overridden_options
-        self._redundancy = RedundancyControls(self._state, fixed, overridden)
+        self._redundancy = RedundancyControls(self._state, fixed)
         self._follow_ups = FollowUps(self._state, self._policy)
         self._triage = Triage(
             self._state,

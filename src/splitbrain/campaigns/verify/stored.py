@@ -246,7 +246,7 @@ def _run_plan(
         spec, notes = rerun_spec(test, catalog, choice.options)
         for note in notes if test is stored else ():
             display.note(f"{prefix}{note}")
-        check_options(catalog.scoped(spec), catalog)
+        check_options(spec, catalog)
         try:
             build = RunBuild(spec, catalog, request.store, signals, progress)
         except RequestError as error:

@@ -153,7 +153,7 @@ class Draws:
         return self._with_defaults(spec, instrument_options(spec, system, choices))
 
     def _with_defaults(self, spec: TestSpec, options: Mapping[str, Scalar]) -> TestSpec:
-        return replace(spec, options={**self._scope.builtin(options), **spec.options})
+        return replace(spec, options={**options, **spec.options})
 
     def _sometimes_extreme(self, draw: Callable[[SettingChoices], T], random: Random) -> T:
         """Call ``draw``, sometimes with extremes. A system's options keep to its declared values."""
@@ -178,16 +178,16 @@ class Draws:
             "concurrency": concurrency,
         }
         options = self._fixed_options(plain)
-        options |= scope.builtin(self._workload_options(plain, choices, hints))
+        options |= self._workload_options(plain, choices, hints)
         if self._has_sites(plain, system, nodes, choices):
             drawn["topology"] = _SITES
             delay_ms = choices.choice("site delay", _SITE_DELAYS_MS)
-            options |= scope.builtin(TestbedOptions.named(site_delay_ms=delay_ms))
+            options |= TestbedOptions.named(site_delay_ms=delay_ms)
         resolved = resolve(scope.spec(workload, drawn, options), self._catalog).spec
         options |= self._system_options(resolved, system, choices)
         targets = choices.choice("targets", values.targets)
         if targets and nodes > 1 and _may_overlap(resolved, system):
-            options |= scope.builtin(RotationOptions.named(targets=targets))
+            options |= RotationOptions.named(targets=targets)
         return replace(scope.spec(workload, drawn, options), vocabulary=resolved.vocabulary)
 
     def _has_sites(
@@ -204,7 +204,7 @@ class Draws:
         options = {**self._values.options, **(_RESTING if rests else {})}
         if _simulates_transactions(plain):
             options |= _SLOW_RECOVERY
-        return self._scope.builtin(options)
+        return options
 
     def _affordable_clients(self, plain: TestSpec, clients: int) -> int:
         is_slow = plain.workload == "lock" and _simulates_transactions(plain)
@@ -213,12 +213,9 @@ class Draws:
     def _system_options(
         self, spec: TestSpec, system: SystemUnderTest, choices: SettingChoices
     ) -> dict[str, Scalar]:
-        return self._own(spec, draw_options(system, spec, within_offered_values(choices)))
-
-    def _own(self, spec: TestSpec, options: Mapping[str, Scalar]) -> dict[str, Scalar]:
-        """Return a system's options, without those of a bundled one that a plugin has taken over."""
-        own = self._catalog.stored_options(options)
-        return own if spec.system in self._catalog.plugin_systems else self._scope.builtin(own)
+        return self._catalog.stored_options(
+            draw_options(system, spec, within_offered_values(choices))
+        )
 
     def _workload_options(
         self, plain: TestSpec, choices: SettingChoices, hints: Hints
@@ -261,10 +258,7 @@ class Draws:
             **TriggerOptions.named(at=trigger, moments=_CRASH_LOOP_SHARE),
             **RotationOptions.named(rotation="storm"),
         }
-        is_free = (
-            self._scope.given.keys().isdisjoint(options)
-            and self._scope.builtin(options) == options
-        )
+        is_free = self._scope.given.keys().isdisjoint(options)
         if not (is_free and _may_overlap(spec, system)):
             return None
         faults = draw_crash(spec, system, self._catalog, choices)
@@ -291,9 +285,9 @@ class Draws:
             options |= self._stall_option(spec, choices)
             options |= {**FAULT_OPTIONS, **self._fault_options(spec, system, choices)}
             options |= self._timeout_option(spec, system, choices)
-        options = {**self._scope.builtin(options), **spec.options}
+        options = {**options, **spec.options}
         if _crashes_only_node(spec) and RotationOptions.of(options).rotation == "storm":
-            options = {**self._scope.builtin(_UPTIME), **options}
+            options = {**_UPTIME, **options}
         if not spec.nemesis:
             unused = RotationOptions.declarations().keys() - self._scope.given.keys()
             options = {name: value for name, value in options.items() if name not in unused}
@@ -301,7 +295,7 @@ class Draws:
 
     def _stall_option(self, spec: TestSpec, choices: SettingChoices) -> Mapping[str, Scalar]:
         """Let most runs with faults skip the stalls of threads, which can double their cost."""
-        is_current = PythonOptions.of(self._scope.builtin(spec.options)).sim_version > 1
+        is_current = PythonOptions.of(spec.options).sim_version > 1
         if is_current and choices.choice("spare threads", (True, True, False)):
             return PythonOptions.named(sim_stalls="event-loop")
         return {}

@@ -220,7 +220,7 @@ class PlanDraws(Draws):
     def _drawn_options(
         self, spec: TestSpec, system: SystemUnderTest, hints: Hints, choices: SettingChoices
     ) -> dict[str, Scalar]:
-        options = self._scope.builtin(self._workload_options(spec, choices, hints))
+        options = self._workload_options(spec, choices, hints)
         return options | self._system_options(spec, system, choices)
 
     def _with_presets(
@@ -238,7 +238,9 @@ class PlanDraws(Draws):
                     wanted[name] = value
         if not RunOptions.of(spec).endpoints:
             for preset in presets:
-                options = self._own(spec, system.variations.presets.get(preset, {}))
+                options = self._catalog.stored_options(
+                    system.variations.presets.get(preset, {})
+                )
                 if preset == _ALWAYS:  # it replaces only defaults, so that draws can vary them
                     drawn = spec.options.items()
                     options |= {name: value for name, value in drawn if name in options}
@@ -264,11 +266,7 @@ class PlanDraws(Draws):
     def _declared(self, spec: TestSpec, options: Mapping[str, Scalar]) -> dict[str, Scalar]:
         _, options_class = WORKLOADS.get(spec.workload, (1, Options))
         declared = options_class.declarations()
-        return {
-            name: value
-            for name, value in self._scope.builtin(options).items()
-            if name in declared
-        }
+        return {name: value for name, value in options.items() if name in declared}
 
     def _paced(self, spec: TestSpec, rate_hz: float, length_s: float) -> TestSpec:
         settings = self._scope.settings
@@ -352,7 +350,7 @@ class PlanDraws(Draws):
         options = self._fixed_options(plain)
         if table := instruments_of(system).race_options:
             own = {name: choices.choice(name, values) for name, values in table.items()}
-            options |= self._own(plain, own)
+            options |= self._catalog.stored_options(own)
         else:
             spec = resolve(scope.spec(plain.workload, drawn, options), self._catalog).spec
             options |= self._system_options(spec, system, choices)
@@ -392,7 +390,7 @@ class PlanDraws(Draws):
         scope = self._scope
         plays = Sequences(goal.workload, (COMPOSED,), PLAYS_PER_RUN, limit_s=goal.limit_s)
         spec = self._sequenced(plays, self._with_sequences(plays, spec, choices), system, hints)
-        fixed = {*scope.settings, *scope.given, *self._catalog.overridden_options}
+        fixed = {*scope.settings, *scope.given}
         return with_probes(spec, system, choices, fixed)
 
     def _with_sequences(

@@ -252,7 +252,7 @@ class HuntScope:
         nemesis = "all" if self._controls_servers else "none"
         settings = {"nemesis": nemesis, **drawn, **self.settings, "workload": workload}
         spec = make_spec({**settings, "options": {**options, **self.given}}, self.catalog)
-        return with_simulator_version(spec, self.catalog)
+        return with_simulator_version(spec)
 
     def _plain_spec(self, workload: str) -> TestSpec:
         """Return a workload's test without any draws, with the first node count that works."""
@@ -286,8 +286,3 @@ class HuntScope:
             RequestError, Unsupported: the test cannot run.
         """
         return resolve(spec, self.catalog).outside <= self._outside[spec.workload]
-
-    def builtin(self, options: Mapping[str, Scalar]) -> dict[str, Scalar]:
-        """Leave out the built-in options whose names a plugin uses for its own."""
-        own = self.catalog.overridden_options
-        return {name: value for name, value in options.items() if name not in own}

@@ -71,7 +71,7 @@ class CodeCoverage(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
             points.setdefault(location_of(name)[0], {})[name] = description
         files = {}
         for file, descriptions in points.items():
-            reached = [name for name in descriptions if run.places.get(name)]
+            reached = [name for name in descriptions if run.coverage.get(name)]
             files[file] = FileCoverage(
                 points=descriptions,
                 runs=dict.fromkeys(reached, 1),

@@ -103,7 +103,7 @@ def failures_of(
             faults=() if text.sequence else faults,
             suspect=text.suspect,
             directory=str(run.directory or ""),
-            command=run.again,
+            command=run.repeat_command,
         )
         finding = Finding(
             cause=cause,
@@ -118,7 +118,7 @@ def failures_of(
             details=text.details,
             digest=run.digest,
             directory=str(run.directory or ""),
-            command=run.again if run.directory else "",
+            command=run.repeat_command if run.directory else "",
             suspect=text.suspect,
             examples=(example,),
         )

@@ -93,7 +93,7 @@ class OpenCase(msgspec.Struct, kw_only=True, eq=False):
             steps=shown.steps if shown else (),
             suspect=shown.suspect if shown else None,
             directory=str(small.finished.directory),
-            command=small.finished.again,
+            command=small.finished.repeat_command,
             test=str(small.test),
             diagnosis=small.diagnosis if small.diagnosis.statement else None,
         )
@@ -103,7 +103,9 @@ class OpenCase(msgspec.Struct, kw_only=True, eq=False):
         finding, run = self.finding, reply.value
         if isinstance(run, RunResult) and not finding.directory:
             finding = replace(
-                finding, directory=str(run.directory), command=finding.command or run.again
+                finding,
+                directory=str(run.directory),
+                command=finding.command or run.repeat_command,
             )
         shown = next((each.finding for each in failures if each.shows(finding)), None)
         self.finding = replace(

@@ -42,7 +42,7 @@ def totals_of(
     if observation is not None or not spec.is_simulated:
         counted += HuntTotals(tried={faults_with(spec.vocabulary): tried["faults"]})
     if observation is not None:
-        command = run.again if isinstance(run, RunResult) else ""
+        command = run.repeat_command if isinstance(run, RunResult) else ""
         counted += HuntTotals(
             faults=len(observation.faults),
             failovers=observation.failovers,
@@ -64,7 +64,7 @@ def totals_of(
             undecided=undecided,
             places={
                 name: run_tally
-                for name, count in run.places.items()
+                for name, count in run.coverage.items()
                 if count and name not in run.declared
             },
         )

@@ -29,7 +29,6 @@ from splitbrain.results.verdict_layout import Entry, Form, Label, lay_out
 from splitbrain.runner.result import RunResult
 
 _CONTROL_S: Final = 2.0
-_OPTIONS: Final = RunOptions.named(require_redundancy=True, essential_nodes="").keys()
 _SUBJECT: Final = "whether the cluster regains its redundancy"
 
 
@@ -47,15 +46,11 @@ class RedundancyControls:
 
     Args:
         fixed: the options that the user has set.
-        overridden: the built-in options whose names a plugin uses for its own.
     """
 
-    def __init__(
-        self, state: HuntState, fixed: frozenset[str], overridden: frozenset[str]
-    ) -> None:
+    def __init__(self, state: HuntState, fixed: frozenset[str]) -> None:
         self._state = state
         self._fixed = fixed
-        self._overridden = overridden
         self._stalls: dict[int, _Stall] = {}
         """By the number of the control run's task."""
         self._essential: set[str] = set()
@@ -96,9 +91,6 @@ class RedundancyControls:
         held = [each for each in failures if each.finding.cause.kind == LOST_REDUNDANCY]
         if record is None or self._has_finding:
             return list(failures)
-        if names := sorted(self._overridden.intersection(_OPTIONS)):
-            self._why_not = f"a plugin uses the name of the option {names[0]}"
-            return list(failures)
         self._why_not = record.why_not or self._why_not
         self._has_passed |= not (record.why_not or record.needed)
         # Any other failure of the run may explain the stall.
@@ -111,7 +103,7 @@ class RedundancyControls:
 
     def _control_spec(self, spec: TestSpec, needed: Sequence[str]) -> TestSpec:
         others = ",".join(name for name in spec.nodes if name not in needed)
-        calm = without_faults(spec, self._overridden)
+        calm = without_faults(spec)
         options = RunOptions.named(require_redundancy=True, essential_nodes=others)
         return replace(calm, time_limit_s=_CONTROL_S, options={**calm.options, **options})
 
