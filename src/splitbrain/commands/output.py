@@ -147,6 +147,8 @@ def sweep_row(record: SweepRecord, directory: Path) -> dict[str, Any]:
         seconds=record.seconds,
         details=result.details,
     )
+    for key in ("seed", "ops", "checkers"):  # only the attempts have them
+        del row[key]
     return {
         **row,
         "faults": fault_counts(record),

@@ -184,10 +184,6 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return msgspec.structs.replace(self, signature=self.own_signature or self.signature)
 
     @property
-    def repetitions(self) -> Counts:
-        return self.rate
-
-    @property
     def key(self) -> str:
         """``id``, or else a provisional one for a failure that has not become a finding yet."""
         return self.id or self.default_id(with_workload=True)

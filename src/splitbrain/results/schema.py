@@ -149,21 +149,32 @@ class ShrinkOutput(VerdictOutput, frozen=True, kw_only=True):
     diagnosis: Diagnosis | None = None
 
 
-class SweepOutput(VerdictOutput, frozen=True, kw_only=True):
+class SweepOutput(msgspec.Struct, frozen=True, kw_only=True):
     """The output of ``sweep --json``.
 
     Attributes:
+        verdict: the verdict of the sweep.
+        summary: the first line of the verdict.
+        details: the remaining lines of the verdict.
+        reason: for an unknown verdict, a stable identifier of the reason.
         run: the directory of the sweep.
-        seed: always null.
-        ops: always 0, because each attempt has its own history.
         seconds: the wall-clock time of the sweep.
         anomalies: the anomalies of the failing attempt. Their ``ops`` refer to its history.
-        checkers: always empty.
+        kinds: the kinds of anomaly with their counts, starting with the most harmful one.
         faults: for each kind of fault, how often it struck in attempts that passed or failed.
         attempt: the directory of the attempt that the verdict describes, if any.
         sweep: the contents of sweep.json.
     """
 
+    verdict: Verdict
+    summary: str
+    details: tuple[str, ...]
+    reason: str | None
+    run: str
+    seconds: float
+    anomalies: tuple[Anomaly, ...]
+    kinds: tuple[KindRecord, ...]
+    faults: Mapping[str, Any]
     attempt: str | None
     sweep: SweepRecord
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from math import ceil
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 import msgspec
 
@@ -19,13 +19,10 @@ from splitbrain.checkers.kinds import REPLICAS
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import site_of
-from splitbrain.env.nesting import decode_record
 from splitbrain.history.history import History
 
 if TYPE_CHECKING:
     from splitbrain.contracts.system import SystemUnderTest
-
-R = TypeVar("R", bound=Result)
 
 SHARD_FIELD: Final = "region"
 """The JSON key of a shard's number, in events and in ``result.json``."""
@@ -198,11 +195,6 @@ class StoredResult(Result, frozen=True, kw_only=True):
     figures: Mapping[str, float] = {}
     typed_text: bool = False
     suspect: Suspect | None = None
-
-
-def decode_result(data: bytes, kind: type[R]) -> R:
-    """Decode a result.  The fields of a plugin's subclasses are ignored."""
-    return decode_record(data, kind)
 
 
 def tried_faults_of(result: Result | None) -> tuple[TriedFault, ...]:

@@ -11,11 +11,12 @@ import msgspec
 
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result, Verdict
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
+from splitbrain.env.nesting import decode_record
 from splitbrain.history.history import History
 from splitbrain.results.anomaly_kinds import AnomalyKind
 from splitbrain.results.json_encoding import encode_json
 from splitbrain.results.runs import StoredRun, read_run
-from splitbrain.results.stored_result import decode_result, stored_suspect, with_suspect
+from splitbrain.results.stored_result import stored_suspect, with_suspect
 from splitbrain.results.verdict_layout import Entry
 from splitbrain.results.verdict_text import VerdictText, verdict_text
 from splitbrain.runner.checking.evaluation import EXIT_CODES
@@ -153,7 +154,7 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     def portable(self) -> RunResult:
         """Return a small copy for another process, without the in-memory history or plugin objects."""
-        result = decode_result(encode_json(self.result), Result)
+        result = decode_record(encode_json(self.result), Result)
         result = with_suspect(result, stored_suspect(self.result))
         return msgspec.structs.replace(self, result=result, in_memory=None)
 

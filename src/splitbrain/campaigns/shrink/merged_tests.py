@@ -47,7 +47,7 @@ def _test_of(finding: Finding, catalog_of: Callable[[tuple[str, ...]], Catalog])
         return _first_test(Path(finding.test))
     spec, catalog = finding.spec, catalog_of(finding.spec.load)
     # In a simulation, a hunt's own repetitions have the same seed, so they give no rate.
-    rate = Counts() if spec.is_simulated or finding.small else finding.repetitions
+    rate = Counts() if spec.is_simulated or finding.small else finding.rate
     return python_test(
         spec,
         make_system(spec, catalog),
