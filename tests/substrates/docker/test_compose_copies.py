@@ -141,8 +141,8 @@ def test_no_packet_reaches_this_machine(client, tmp_path):
         )
         for host, name in hosts.items():
             assert copy.evaluate("shop", f"call(({host!r}, {tcp_port}))").endswith("Error")
-            route = "over TCP, which the copy blocked"
-            assert copy.bypasses() == {Bypass("shop", f"{name}:{tcp_port}", route)}
+            expected = Bypass("shop", f"{name}:{tcp_port}", "over TCP", kind="blocked")
+            assert copy.bypasses() == {expected}
         copy.evaluate("shop", f"call(({gateway!r}, {udp_port}), socket.SOCK_DGRAM)")
         assert [each.callee for each in copy.bypasses()] == [f"{gateway}:{udp_port}"]
         assert select.select([stream, datagrams], [], [], 0.2)[0] == []

@@ -359,9 +359,11 @@ def test_a_snapshot_holds_the_first_start_but_not_a_later_job(tool):
 @pytest.mark.deep
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
 def test_an_interrupted_sweep_leaves_nothing_behind(counters, number):
-    commands = ("--act", "touch acted", "--check", "sleep 100")
-    child = counters.start("sweep", "--compose", "compose.json", "--setup", "seed", *commands)
-    wait_for((counters.directory / "acted").exists, "the action", 120)
+    commands = ("--act", "touch signs/acted", "--check", "sleep 100")
+    flags = ("--compose", "compose.json", "--setup", "seed", "--writable", "signs")
+    (counters.directory / "signs").mkdir()
+    child = counters.start("sweep", *flags, *commands)
+    wait_for((counters.directory / "signs/acted").exists, "the action", 120)
     assert objects(counters)
     child.send_signal(number)
     child.communicate()
