@@ -6,6 +6,7 @@ then forks one process for each start of a node. ``threading``, ``socket``, ``se
 
 - ``channel``: the messages that a process exchanges with the simulator.
 - ``scheduler``: runs threads, which are greenlets, in an order that the seed chooses.
+- ``thread_state``: gives each thread its own asyncio loop, task and unfinished lazy imports.
 - ``preemption`` and ``stalls``: stop threads where CPython could, so that races occur.
 - ``clocks``, ``entropy``, ``threads``, ``sockets``, ``polling`` and ``files``: the replacements.
 - ``directories``, ``file_objects`` and ``memory_maps``: further replacements, which use ``files``.

@@ -29,6 +29,9 @@ COVERAGE_FD: Final = 903
 """A file with one byte for each block of the user's code, shared by all nodes."""
 COVERAGE_BYTES: Final = 1 << 20
 
+INSTALLED: Final = b"+"
+"""A zygote's first message. It has replaced the standard library, and has not run other code yet."""
+
 Message = tuple[Any, ...]
 
 effects: Final[list[Message]] = []

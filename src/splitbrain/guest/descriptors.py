@@ -24,6 +24,8 @@ from splitbrain.guest.scheduler import WaitQueue
 _PIPE_CAPACITY: Final = 65536
 _PIPE_BUF: Final = 4096
 _COPY_BYTES_MAX: Final = 1 << 20
+_CLONE_REQUESTS: Final = (0x40049409, 0x4020940D)
+"""FICLONE and FICLONERANGE. ``Path.copy`` tries the first, and then copies the data."""
 
 
 class Description:
@@ -322,6 +324,8 @@ def _control(file: Any, command: int, argument: Any = 0) -> Any:
 
 def _control_device(file: Any, request: int, argument: Any = 0, mutates: bool = True) -> Any:
     description = table.get(fd := fd_of(file))
+    if request in _CLONE_REQUESTS:  # the simulated disk would miss the data
+        raise os_error(errno.EOPNOTSUPP)
     if description is None:
         return _ioctl(fd, request, argument, mutates)
     if request in (termios.TCGETS, termios.TIOCGWINSZ):
@@ -366,6 +370,8 @@ def install() -> None:
         "get_blocking": lambda fd: table[fd].is_blocking,
         "set_blocking": _set_blocking,
     }
+    if hasattr(os, "readinto"):  # since Python 3.14
+        simulated["readinto"] = lambda fd, buffer: _read_into(fd, [buffer])
     replace_functions(
         os,
         pipe=_pipe,

@@ -15,7 +15,10 @@ import faulthandler
 import os
 import posix
 import struct
+import sys
 from collections.abc import Callable, Sequence
+from importlib import import_module
+from importlib.util import find_spec
 from typing import Any, Final, NoReturn
 
 from splitbrain.guest import channel, native, scheduler
@@ -152,6 +155,15 @@ def _escaping(action: str) -> Callable[..., NoReturn]:
     return lambda *_, **__: scheduler.escape(action)
 
 
+def _start_subprocess(*_: object, **__: object) -> NoReturn:
+    if sys.version_info >= (3, 14) and "multiprocessing.popen_forkserver" in sys.modules:
+        scheduler.escape(
+            "started the fork server of multiprocessing",
+            'Select the start method "fork", which was the default before Python 3.14',
+        )
+    scheduler.escape("started a subprocess")
+
+
 class _Process:
     """The simulated process ID, and the exit status of each child that has not been waited for."""
 
@@ -211,12 +223,11 @@ def _kill(pid: int, number: int) -> None:
 
 def install() -> None:
     """Replace the functions that concern other processes and signals."""
-    subprocess = _escaping("started a subprocess")
-    replace_functions(_posixsubprocess, fork_exec=subprocess)
+    replace_functions(_posixsubprocess, fork_exec=_start_subprocess)
     replace_functions(
         os,
         **dict.fromkeys(
-            ("system", "posix_spawn", "posix_spawnp", "execv", "execve"), subprocess
+            ("system", "posix_spawn", "posix_spawnp", "execv", "execve"), _start_subprocess
         ),
         fork=_fork,
         waitpid=_wait_for_child,
@@ -237,6 +248,13 @@ def install() -> None:
 def reject_blocking_tls(context_class: Any) -> None:
     """Stop at TLS over a blocking socket, because OpenSSL would use the descriptor itself."""
     replace(context_class, wrap_socket=_escaping("used TLS on a socket outside asyncio"))
+
+
+def reject_subinterpreters() -> None:
+    """Stop at the creation of an interpreter, which would import the real ``time`` and ``os``."""
+    if find_spec("_interpreters") is not None:  # since Python 3.13
+        creating = _escaping("created a subinterpreter")
+        replace_functions(import_module("_interpreters"), create=creating)
 
 
 def start(pid: int) -> None:

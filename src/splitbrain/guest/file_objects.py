@@ -16,6 +16,8 @@ from splitbrain.guest.buffers import shareable_io
 from splitbrain.guest.patching import replace, replace_functions
 
 _real_open: Final = io.open
+_BUFFER_BYTES: Final = io.DEFAULT_BUFFER_SIZE if sys.version_info >= (3, 14) else 4096
+"""The default size of a file's buffer. Before Python 3.14, it is the block size of ext4."""
 
 
 class _FileIO(io.FileIO):
@@ -135,7 +137,7 @@ def _buffered(raw: Any, mode: str, buffering: int, *text_options: Any) -> Any:
             raw.close()
             raise ValueError("can't have unbuffered text I/O")
         return raw
-    size = buffering if buffering > 1 else 4096  # the block size of ext4
+    size = buffering if buffering > 1 else _BUFFER_BYTES
     module = shareable_io if isinstance(raw, _SimulatedIO) else io
     buffer: Any
     if "+" in mode:

@@ -16,6 +16,9 @@ from typing import Final
 
 from splitbrain.guest.patching import replace_functions
 
+IS_INCREMENTAL: Final = (3, 14) <= sys.version_info < (3, 14, 5)
+"""Whether CPython has the incremental collector. See ``scheduler.make_collections_atomic``."""
+
 _ALLOCATIONS_MAX: Final = 4000
 _GUEST: Final = f"{os.path.dirname(__file__)}/"
 

@@ -4,13 +4,19 @@ from __future__ import annotations
 
 import errno
 import mmap
+import sys
 from operator import index
-from typing import Any, Self
+from typing import Any, Final, Self
 
 from splitbrain.guest import files, scheduler
 from splitbrain.guest.channel import effects
 from splitbrain.guest.patching import os_error, replace
 from splitbrain.guest.scheduler import state
+
+_MS_ASYNC, _MS_INVALIDATE, _MS_SYNC = 1, 2, 4
+_VALID_FLAGS: Final = frozenset(
+    mode | invalidate for mode in (0, _MS_ASYNC, _MS_SYNC) for invalidate in (0, _MS_INVALIDATE)
+)
 
 
 class _Map(mmap.mmap):
@@ -38,22 +44,32 @@ class _Map(mmap.mmap):
                 effects.append(("disk", "map", memory._handle, handle))
         return memory
 
-    def flush(self, offset: int = 0, size: int | None = None, /) -> None:
+    if sys.version_info >= (3, 15):
+
+        def flush(self, offset: int = 0, size: int = -1, /, *, flags: int = 0) -> None:
+            size = len(self) - index(offset) if index(size) == -1 else size
+            self._sync(offset, size, index(flags) or _MS_SYNC)
+
+    else:
+
+        def flush(self, offset: int = 0, size: int | None = None, /) -> None:
+            self._sync(offset, len(self) if size is None else size, _MS_SYNC)
+
+    def _sync(self, offset: int, size: int, flags: int) -> None:
         """Sync the pages that overlap a range, as ``msync`` does."""
         length = len(self)  # raises ValueError if the map is closed
         if state.version == 1:
             if self._handle:
                 files.sync_handle(self._handle, True)
             return
-        offset = index(offset)
-        size = length if size is None else index(size)
+        offset, size = index(offset), index(size)
         if offset < 0 or size < 0 or offset + size > length:
             raise ValueError("flush values out of range")
         if not self._can_flush:
             return
-        if offset % mmap.PAGESIZE:
+        if offset % mmap.PAGESIZE or flags not in _VALID_FLAGS:
             raise os_error(errno.EINVAL)
-        if self._handle and self._is_shared and size:
+        if self._handle and self._is_shared and size and flags & _MS_SYNC:
             start = self._offset + offset
             files.sync_handle(self._handle, True, (start, start + size))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from types import ModuleType
-from typing import Any
+from typing import Any, Self
 
 
 def replace(owner: object, **attributes: Any) -> None:
@@ -26,6 +26,9 @@ class Builtin(staticmethod):  # type: ignore[type-arg]
 
     It does not become a method in a class body, and it is copied and pickled by name.
     """
+
+    def __new__(cls, name: str, function: Any, module: str = "builtins") -> Self:
+        return super().__new__(cls, function)  # type: ignore[call-arg] # 3.15 checks the arguments
 
     def __init__(self, name: str, function: Any, module: str = "builtins") -> None:
         super().__init__(function)

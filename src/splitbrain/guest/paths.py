@@ -90,6 +90,11 @@ def _stat(path: Any, *, dir_fd: int | None = None, follow_symlinks: bool = True)
     return posix.stat(real_proc_path(path), dir_fd=dir_fd, follow_symlinks=follows)
 
 
+def _extended_stat(path: Any, mask: int, *, follow_symlinks: bool = True, **named: Any) -> Any:
+    follows = follow_symlinks or _is_hidden_link(path)
+    return vars(posix)["statx"](real_proc_path(path), mask, follow_symlinks=follows, **named)
+
+
 def _read_link(path: Any, *, dir_fd: int | None = None) -> Any:
     if _is_hidden_link(path):
         raise os_error(errno.EINVAL)
@@ -99,6 +104,8 @@ def _read_link(path: Any, *, dir_fd: int | None = None) -> Any:
 
 def install() -> None:
     replace_functions(os, stat=_stat, readlink=_read_link)
+    if hasattr(os, "statx"):  # since Python 3.15
+        replace_functions(os, statx=_extended_stat)
     if state.version > 1:
         replace_functions(
             os,

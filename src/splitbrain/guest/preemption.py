@@ -1,6 +1,6 @@
 """Finds the points at which CPython can switch threads, and passes them to ``stalls``.
 
-CPython 3.11 to 3.13 can switch on entry to a Python function, after a call of a C function, at the
+CPython 3.11 to 3.15 can switch on entry to a Python function, after a call of a C function, at the
 backward jump of a loop, and inside a system call. It cannot switch when a Python function returns,
 so ``self.count += 1`` is atomic.
 
@@ -30,8 +30,12 @@ _GUEST: Final = f"{os.path.dirname(__file__)}/"
 _STANDARD_LIBRARY: Final = f"{os.path.dirname(os.__file__)}/", "<frozen "
 _CALLS: Final = frozenset(code for name, code in opmap.items() if "CALL" in name)
 _RESUME: Final = opmap["RESUME"]
-_AFTER_AWAIT: Final = 2
-"""The bit of RESUME's argument for ``await`` and ``yield from``, after which there is no switch."""
+_RESUMES_ATOMICALLY: Final = 0b110 if sys.version_info >= (3, 15) else 0b10
+"""The bits of RESUME's argument that rule out a switch.
+
+They stand for ``await`` and ``yield from``, and since Python 3.15 for the creation of a generator
+expression.
+"""
 _C_LOOPS: Final = frozenset({"iter", "map", "next", "starmap"})
 """These can call a replaced function several times within one atomic call."""
 _NEAR_FRAMES: Final = 8
@@ -167,7 +171,7 @@ def _can_switch(frame: Any, event: str) -> bool:
             return False
     elif event == "call":
         operation, argument = _instruction(frame)
-        if operation != _RESUME or argument & _AFTER_AWAIT:
+        if operation != _RESUME or argument & _RESUMES_ATOMICALLY:
             return False
     stack = list(_stack(frame))
     while stack and stack[-1].is_guest:  # these functions started the thread

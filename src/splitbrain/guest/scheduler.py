@@ -8,6 +8,7 @@ briefly. Time therefore still advances in polling loops and message storms.
 from __future__ import annotations
 
 import _random
+import gc
 import sys
 from collections.abc import Callable, Iterable
 from heapq import heapify, heappop, heappush
@@ -40,7 +41,7 @@ class Thread(greenlet):  # type: ignore[misc]
 
     Attributes:
         on_exit: functions to call when the thread ends.
-        loop, generator_hooks: asyncio's state for this thread, while another thread runs.
+        saved: its value for each of ``state.swaps``, while another thread runs.
         blocked_in: the greenlet to resume, which may be one that the program has created.
         c_depth: positive in a system call of C code, where no signal handler or finalizer may run.
     """
@@ -49,8 +50,7 @@ class Thread(greenlet):  # type: ignore[misc]
         super().__init__(parent=_hub)
         self.ident = ident
         self.on_exit: list[Callable[[], None]] = []
-        self.loop: Any = None
-        self.generator_hooks: tuple[Any, Any] = None, None
+        self.saved: list[Any] = [None] * len(state.swaps)
         self.blocked_in: greenlet | None = None
         self.c_depth = 0
         self._function = function
@@ -77,8 +77,9 @@ class _State:
         observer_generation: 0 unless disk calls and log lines are observed. See ``offer``.
         can_switch: False in the child of ``os.fork``, which has only one thread.
         is_frozen: whether the debugger has stopped the process. Threads then cannot switch.
+        is_collecting: whether an incremental garbage collection is running.
         unpreemptible: while this is positive, a thread switches only if it has to block.
-        swap_loop: sets asyncio's running loop, and returns the previous one.
+        swaps: the functions that exchange the state of the real thread. See ``thread_state``.
         interruption: a function that the main thread must call as soon as possible.
         early_calls: the zygote's uses of clocks, threads, randomness and its process ID.
         main_waiter: the main thread's latest waiter.
@@ -90,7 +91,7 @@ class _State:
         self.now_ns = self.wall_offset_ns = self.calls = self.sequence = 0
         self.observer_generation = 0
         self.can_switch = True
-        self.is_frozen = False
+        self.is_frozen = self.is_collecting = False
         self.unpreemptible = 0
         self.preemption_rate = 0.0
         self.timers_max = _STALE_TIMERS_MAX
@@ -98,7 +99,7 @@ class _State:
         self.answer: Any = None
         self.interruption: Callable[[], None] | None = None
         self.main_waiter: Waiter = [None]
-        self.swap_loop: Callable[[Any], Any] = lambda _: None
+        self.swaps: list[Callable[[Any], Any]] = []
         self.on_spawn: Callable[[], None] = lambda: None
 
 
@@ -150,6 +151,8 @@ def wait(queues: Iterable[WaitQueue] = (), deadline_ns: int | None = None) -> No
     thread = state.thread
     if thread is None or not state.can_switch:
         _reject("blocked")
+    if state.is_collecting:
+        escape("blocked in a finalizer", "Use Python 3.14.5 or later")
     waiter = [thread]
     if thread.ident == MAIN_IDENT and not thread.c_depth:
         state.main_waiter = waiter
@@ -171,6 +174,21 @@ def wait(queues: Iterable[WaitQueue] = (), deadline_ns: int | None = None) -> No
         interruption, state.interruption = state.interruption, None
         interruption()
     garbage.collect_if_due()
+
+
+def make_collections_atomic() -> None:
+    """Keep finalizers from switching threads during an incremental garbage collection.
+
+    That collector keeps its list of surviving objects on the C stack, which a switch swaps out.
+    Freeing one of those objects in another thread would then corrupt memory.
+    """
+
+    def on_collection(phase: str, info: dict[str, int]) -> None:
+        if info["generation"] < 2:  # a full collection has no such list
+            state.is_collecting = phase == "start"
+            state.unpreemptible += 1 if state.is_collecting else -1
+
+    gc.callbacks.append(on_collection)
 
 
 def interrupt(function: Callable[[], None]) -> None:
@@ -206,7 +224,7 @@ def deadline_after(seconds: float | None) -> int | None:
     """Return when a timeout expires, or None if there is no timeout."""
     if seconds is None:
         return None
-    return state.now_ns + int(seconds * 1e9) + 1 + int(random.random() * _TIMER_SLACK_NS)
+    return state.now_ns + int(float(seconds) * 1e9) + 1 + int(random.random() * _TIMER_SLACK_NS)
 
 
 def has_passed(deadline_ns: int | None) -> bool:
@@ -264,8 +282,11 @@ def offer(key: object, *effect: Any) -> None:
         _exemptions[key] = generation
 
 
-def escape(action: str) -> NoReturn:
-    """Stop the run, because the program did something that cannot be simulated."""
+def escape(action: str, remedy: str = "") -> NoReturn:
+    """Stop the run, because the program did something that cannot be simulated.
+
+    Pass a ``remedy`` if the same program could be simulated with another Python.
+    """
     if not state.now_ns:
         _reject(action)
     frame: Any = sys._getframe(1)
@@ -274,7 +295,7 @@ def escape(action: str) -> NoReturn:
         stack.append((frame.f_code.co_filename, frame.f_lineno or 0, frame.f_code.co_name))
         frame = frame.f_back
     while True:
-        call("escape", action, stack)
+        call("escape", action, stack, remedy)
 
 
 def _begin_step() -> None:
@@ -292,12 +313,13 @@ def _set_answer(answer: Any) -> None:
     state.answer = answer
 
 
-def _exchange_asyncio_state(previous: Thread | None, thread: Thread) -> None:
+def _exchange_thread_state(previous: Thread | None, thread: Thread) -> None:
     """Switch the state that belongs to the real thread, which all greenlets share."""
-    loop = state.swap_loop(thread.loop)
-    if previous is not None:
-        previous.loop, previous.generator_hooks = loop, sys.get_asyncgen_hooks()
-    sys.set_asyncgen_hooks(*thread.generator_hooks)
+    saved = thread.saved
+    for index, swap in enumerate(state.swaps):
+        value, saved[index] = swap(saved[index]), None
+        if previous is not None:
+            previous.saved[index] = value
 
 
 def run_forever() -> NoReturn:
@@ -317,7 +339,7 @@ def run_forever() -> NoReturn:
                 break
             thread = runnable.pop(int(draw() * len(runnable)))
             if thread is not previous:
-                _exchange_asyncio_state(previous, thread)
+                _exchange_thread_state(previous, thread)
                 previous = thread
                 running_ident[0] = thread.ident
             state.thread = thread

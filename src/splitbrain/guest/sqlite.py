@@ -258,7 +258,10 @@ def _simulate(module: ctypes.CDLL) -> ctypes.CDLL | None:
 
 def _reject_connections(event: str, _: object) -> None:
     if event == "sqlite3.connect":
-        scheduler.escape("used an SQLite library that is statically linked into this Python")
+        scheduler.escape(
+            "used an SQLite library that is statically linked into this Python",
+            "Use a Python that links SQLite dynamically",
+        )
 
 
 def install() -> None:

@@ -1,7 +1,7 @@
 """Replaces ``_thread`` and ``_queue``, on which ``threading`` and ``concurrent.futures`` build.
 
 ``_thread`` is private, and differs between Python versions. This module has the union of what
-CPython 3.11 to 3.13 require.
+CPython 3.11 to 3.15 require.
 """
 
 from __future__ import annotations
@@ -114,6 +114,11 @@ class RLock:
 
     def __exit__(self, *_: object) -> None:
         self.release()
+
+    if sys.version_info >= (3, 14):
+
+        def locked(self) -> bool:
+            return self._lock.locked()
 
     # threading.Condition uses the remaining methods.
 
@@ -286,7 +291,7 @@ def _set_sentinel() -> Lock:
 
 
 class _ThreadHandle:
-    """The state of a joinable thread (Python 3.13)."""
+    """The state of a joinable thread (since Python 3.13)."""
 
     def __init__(self, ident: int = 0) -> None:
         self.ident = ident
@@ -362,7 +367,10 @@ def install() -> None:
     }
     module = replace_module(
         _thread,
-        without=("_excepthook", "_ExceptHookArgs"),  # threading has them in Python
+        without=(
+            *("_excepthook", "_ExceptHookArgs"),  # threading has them in Python
+            *("set_name", "_get_name"),  # the name would be that of the one real thread
+        ),
         LockType=Lock,
         lock=Lock,
         RLock=RLock,

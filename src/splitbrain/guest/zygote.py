@@ -45,6 +45,7 @@ from splitbrain.guest import (
     signals,
     sockets,
     sqlite,
+    thread_state,
     threads,
 )
 from splitbrain.guest.native import libc
@@ -80,6 +81,12 @@ def _disable_address_randomization() -> None:
 
 
 def _install() -> None:
+    if sys.version_info[:2] == (
+        3,
+        14,
+    ):  # its ctypes imports these, but only uses them on Android
+        for name in ("sysconfig", "threading"):
+            sys.modules.pop(name, None)
     loaded = {"threading", "socket", "selectors", "random", "signal"} & sys.modules.keys()
     assert not loaded, f"{loaded} must not be imported before the simulation is installed"
     for module in (clocks, escapes, descriptors, files, polling, sockets, threads, entropy):
@@ -99,16 +106,8 @@ def _install() -> None:
     sqlite.install()
     if "ssl" in sys.modules:
         escapes.reject_blocking_tls(sys.modules["ssl"].SSLContext)
-
-    from asyncio import _get_running_loop, _set_running_loop
-
-    def swap_loop(loop: Any) -> Any:
-        previous = _get_running_loop()
-        if previous is not loop:
-            _set_running_loop(loop)
-        return previous
-
-    scheduler.state.swap_loop = swap_loop
+    escapes.reject_subinterpreters()
+    thread_state.install()
 
 
 def _protect_loggers() -> None:
@@ -132,6 +131,8 @@ def _on_start(settings: dict[str, Any]) -> None:
     threads.start()
     if scheduler.state.version >= 2:
         garbage.start_bounding()
+    if garbage.IS_INCREMENTAL:
+        scheduler.make_collections_atomic()
     if settings["forbids_syncs"]:
         escapes.forbid_syncs()
     endpoints.start(settings["name"], settings["addresses"])
@@ -199,6 +200,7 @@ def main(paths_added: int) -> NoReturn:
     try:
         paths, preloads, scheduler.state.version = marshal.loads(requests.recv(1 << 20))  # noqa: S302
         _install()
+        requests.send(channel.INSTALLED)
         import_module("site").main()
         sys.path[:0] = paths
         escapes.record_tracebacks(errors_fd)

@@ -10,17 +10,18 @@ that they are given. They must not depend on id(), hash order or the machine's c
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TypeVar, final
 
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.substrate_capabilities import HasTriggerPoints
+from splitbrain.contracts.substrate_capabilities import DoctorRow, HasTriggerPoints
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.errors import HarnessError
 from splitbrain.substrates.sim.knobs import Knobs
 from splitbrain.substrates.sim.loop import SimLoop
 from splitbrain.substrates.sim.node import LIMITS_UNSUPPORTED
+from splitbrain.substrates.sim.python.support import why_unsupported
 from splitbrain.substrates.sim.testbed import SimTestbed
 
 T = TypeVar("T")
@@ -36,6 +37,17 @@ class SimSubstrate(HasTriggerPoints):
     missing: Mapping[Fault, str] = dict.fromkeys((Fault.CPU, Fault.OOM), LIMITS_UNSUPPORTED)
     supports: frozenset[Fault] = frozenset(Fault) - missing.keys()
     has_moments = True
+
+    @property
+    def availability_note(self) -> str:
+        problem = why_unsupported()
+        return f"minitikv, but not Python programs: {problem}" if problem else ""
+
+    def doctor_rows(self) -> Sequence[DoctorRow]:
+        problem = why_unsupported()
+        return [
+            ("Python programs", "no", problem) if problem else ("Python programs", "yes", "")
+        ]
 
     def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
         """Return an empty mapping, because no option rules out a fault."""

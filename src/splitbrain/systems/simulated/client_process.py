@@ -18,8 +18,9 @@ from splitbrain.contracts.testbed import Links, Program
 from splitbrain.errors import Unsupported
 from splitbrain.substrates.sim.python.command import CONFIG_DIR, DATA_DIR, python_entry
 from splitbrain.substrates.sim.python.options import PythonOptions
-from splitbrain.substrates.sim.python.process import Image, require_support
+from splitbrain.substrates.sim.python.process import Image
 from splitbrain.substrates.sim.python.sources import plugin_directories
+from splitbrain.substrates.sim.python.support import require_support
 from splitbrain.systems.simulated.remote import Peer, Remote, invoke, release, shared
 
 if TYPE_CHECKING:

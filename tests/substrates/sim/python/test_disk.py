@@ -5,6 +5,7 @@ import inspect
 import json
 import random
 import stat
+import sys
 from pathlib import Path
 
 import pytest
@@ -262,6 +263,10 @@ file = io.FileIO("data/file", "r+")
 memory = mmap.mmap(file.fileno(), 0, offset=4096)
 memory[4095], memory[8191] = b"12"
 """
+FLUSHES_WITH_FLAGS = (
+    (f"{PAGES}memory.flush(4096, flags=mmap.MS_SYNC)", b"ab2"),
+    (f"{PAGES}memory.flush(flags=mmap.MS_ASYNC)", b"ab"),
+)
 
 
 @pytest.mark.parametrize(
@@ -283,6 +288,7 @@ memory[4095], memory[8191] = b"12"
         (f'os.rename("data/file", "tmp/new"); {MOVE}', b"ab"),
         (f"{PAGES}memory.flush(0, 1)", b"ab1"),
         (f"{PAGES}memory.flush(4096, 8192)", b"ab2"),
+        *(FLUSHES_WITH_FLAGS if sys.version_info >= (3, 15) else ()),
         (
             f"{WRITE}; mmap.mmap(fd, 0, mmap.MAP_PRIVATE).flush(); mmap.mmap(fd, 0).flush(0, 0)",
             b"ab",

@@ -90,6 +90,40 @@ def test_only_the_races_that_cpython_allows_occur():
     assert lost == RACY
 
 
+# The threads take turns to empty a list, and count the races between the loop's test and its body.
+DRAINING = """
+import sys, threading, time
+
+sys.setswitchinterval(1e-6)
+items, races = [], []
+
+def drain():
+    for _ in range(int(sys.argv[1])):
+        items.extend("abc")
+        while items:
+            if not items:
+                races.append(1)
+            items[-1:] = ()
+        if pause_s := float(sys.argv[2]):
+            time.sleep(pause_s)
+
+threads = [threading.Thread(target=drain) for _ in range(4)]
+for thread in threads: thread.start()
+for thread in threads: thread.join()
+print(bool(races))
+"""
+
+
+def test_a_switch_follows_the_test_of_a_loop_only_before_python_3_14():
+    can_race = sys.version_info < (3, 14)
+    assert run_program(DRAINING, "200", "0.002") == [str(can_race)]
+    if not can_race:
+        assert (
+            subprocess.check_output([sys.executable, "-c", DRAINING, "50000", "0"])
+            == b"False\n"
+        )
+
+
 def test_cpython_loses_no_increment_in_the_safe_functions():
     output = subprocess.check_output([sys.executable, "-c", COUNTERS, "20000", "0"], text=True)
     assert set(output.split()) <= RACY

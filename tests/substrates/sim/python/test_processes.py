@@ -6,7 +6,8 @@ import pytest
 
 from splitbrain.contracts.testbed import Program
 from splitbrain.env.coverage import Visits
-from splitbrain.errors import Unsupported
+from splitbrain.errors import CannotError, Unsupported
+from splitbrain.guest.garbage import IS_INCREMENTAL
 from splitbrain.substrates.sim.python.command import python_entry
 from tests.substrates.sim.python.programs import finish, output, run_program, simulate, start
 
@@ -78,6 +79,16 @@ print(gc.isenabled(), Cycle.collected - before)
 """
 
 
+@pytest.mark.skipif(not IS_INCREMENTAL, reason="only for Python 3.14.0 to 3.14.4")
+def test_the_incremental_collector_never_switches_threads():
+    with pytest.raises(CannotError, match=r"blocked in a finalizer .* 3\.14\.5 or later"):
+        run_program(FINALIZERS)
+    preemptible = FINALIZERS.replace("time.sleep(0.001)", "threading.Lock().acquire()")
+    for seed in range(10):
+        assert run_program(preemptible, seed=seed) == ["False True True", "False 0"]
+
+
+@pytest.mark.skipif(IS_INCREMENTAL, reason="this collector does not let finalizers block")
 def test_the_garbage_collector_can_run_finalizers_that_block():
     for seed in range(10):
         assert run_program(FINALIZERS, seed=seed) == ["False True True", "False 0"]

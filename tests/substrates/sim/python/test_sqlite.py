@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from splitbrain.errors import Unsupported
+from splitbrain.errors import CannotError, Unsupported
 from tests.substrates.sim.python.programs import finish, output, run_program, simulate, start
 
 OPTIONS = {"sim-preload": "sqlite3"}
@@ -145,8 +145,9 @@ def test_a_library_that_cannot_be_redirected_stops_the_run_when_it_is_used(stand
     sqlite.install()
     sqlite3.connect(":memory:")
     """
-    with pytest.raises(Unsupported, match=r"statically linked .*main\.py:5"):
+    with pytest.raises(CannotError, match=r"statically linked .*main\.py:5") as caught:
         run_program(source, options=OPTIONS)
+    assert not isinstance(caught.value, Unsupported), "pytest would skip the test"
 
 
 def test_closing_a_connection_that_another_thread_waits_for_stops_the_run():

@@ -3,6 +3,7 @@
 Each start of a node is a real process that takes turns with the simulator. The code inside that
 process is ``splitbrain.guest``. This package is the simulator's side:
 
+- ``support``: the machines and interpreters on which this works.
 - ``process``: starts zygotes, forks processes from them, and exchanges one step at a time.
 - ``machine``: connects a process to virtual time and to the network.
 - ``tcp``: TCP and UDP on top of the simulated links.

@@ -11,6 +11,7 @@ import ast
 import functools
 import marshal
 import os
+import sys
 import warnings
 import zlib
 from importlib.util import decode_source
@@ -27,6 +28,13 @@ _BRANCHING: Final = (
     ast.Match,
 )  # fmt: skip
 _DESCRIPTION_MAX: Final = 120
+_CODE_MARSHAL_VERSION: Final = (
+    marshal.version if sys.version_info >= (3, 14) else MARSHAL_VERSION
+)
+"""Since Python 3.14, code contains constant slices, which the channel's version cannot store.
+
+The result depends on reference counts, but those of newly compiled code are the same in every run.
+"""
 
 
 class _Compiled(NamedTuple):
@@ -97,7 +105,7 @@ def _compile(path: str, source: bytes) -> _Compiled | None:
     lines = decode_source(source).split("\n")
     blocks = tuple((number, lines[number - 1].strip()[:_DESCRIPTION_MAX]) for number in numbers)
     return _Compiled(
-        marshal.dumps(code, MARSHAL_VERSION), counters, blocks, _named_points(tree)
+        marshal.dumps(code, _CODE_MARSHAL_VERSION), counters, blocks, _named_points(tree)
     )
 
 

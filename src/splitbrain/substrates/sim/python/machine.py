@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from splitbrain.env import Clock, Timer
 from splitbrain.env.coverage import Violation, Visits
-from splitbrain.errors import HarnessError, HostError, SplitbrainError, Unsupported
+from splitbrain.errors import CannotError, HarnessError, HostError, SplitbrainError, Unsupported
 from splitbrain.guest.channel import ROOT
 from splitbrain.substrates.sim.loop import SimLoop
 from splitbrain.substrates.sim.python.affinity import Affinity
@@ -210,14 +210,17 @@ class Machine:
         self.kill()
         self._context.abort(error)
 
-    def _escape_error(self, action: str, stack: list[Frame]) -> Unsupported:
-        return Unsupported(
-            f"{self._title} {action} at {_location(stack, self.shorten)}. The simulator cannot control "
-            "that. Use --on local."
+    def _escape_error(self, action: str, stack: list[Frame], remedy: str = "") -> CannotError:
+        problem = (
+            f"{self._title} {action} at {_location(stack, self.shorten)}. The simulator cannot "
+            "control that."
         )
+        if remedy:  # this Python is the cause, so pytest must not skip the test
+            return CannotError(f"{problem} {remedy}, or use --on local.")
+        return Unsupported(f"{problem} Use --on local.")
 
-    def _on_escape(self, action: str, stack: list[Frame]) -> None:
-        self._stop_run(self._escape_error(action, stack))
+    def _on_escape(self, action: str, stack: list[Frame], remedy: str = "") -> None:
+        self._stop_run(self._escape_error(action, stack, remedy))
 
     def _on_death(self, death: Died) -> None:
         if death.is_stuck:

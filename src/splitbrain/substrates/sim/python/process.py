@@ -6,7 +6,6 @@ import atexit
 import contextlib
 import marshal
 import os
-import platform
 import re
 import select
 import signal
@@ -21,9 +20,8 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from splitbrain.env.platforms import require_platform
-from splitbrain.errors import HostError, Unsupported
-from splitbrain.guest.channel import MARSHAL_VERSION
+from splitbrain.errors import CannotError, HostError
+from splitbrain.guest.channel import INSTALLED, MARSHAL_VERSION
 from splitbrain.substrates.sim.python.affinity import Affinity, confine
 from splitbrain.substrates.tools.syscalls import memfd_create, pidfd_open, pidfd_send_signal
 
@@ -95,15 +93,6 @@ class Died(Exception):
         return [(path, int(line), name) for path, line, name in _FRAME.findall(self.output)]
 
 
-def why_unsupported() -> str | None:
-    """Return why this machine cannot simulate Python programs, or None if it can."""
-    if (sys.platform, platform.machine()) != ("linux", "x86_64"):
-        return "that requires Linux on x86-64"
-    if sys.implementation.name != "cpython" or sys.version_info >= (3, 14):
-        return "that requires CPython 3.11 to 3.13"
-    return None
-
-
 class _Zygote:
     def __init__(self, image: Image) -> None:
         self.preloaded: list[Preloaded] = []
@@ -133,15 +122,23 @@ class _Zygote:
             )
             requests.close()
             self._requests.settimeout(_STARTUP_TIMEOUT_S)
+            is_installed = False
             with contextlib.suppress(OSError):
                 self._requests.send(marshal.dumps(image[1:], MARSHAL_VERSION))
+                is_installed = self._requests.recv(1) == INSTALLED
                 while message := self._requests.recv(1 << 20):
                     if message == b".":
                         return
                     self.preloaded.append(Preloaded(*marshal.loads(message)))  # noqa: S302
             self.close()
             errors.seek(0)
-            raise Died(errors.read().decode(errors="replace"), preloaded=self.preloaded)
+            output = errors.read().decode(errors="replace")
+            if not is_installed:  # this Python is the cause, so pytest must not skip the test
+                raise CannotError(
+                    f"the simulator cannot start with {sys.executable}. Use another Python, or "
+                    f"--on local.\n{output.strip()}"
+                )
+            raise Died(output, preloaded=self.preloaded)
 
     @property
     def is_alive(self) -> bool:
@@ -242,7 +239,8 @@ class Process:
         watchdog_s: the longest time that a step may take, or None for no limit.
 
     Raises:
-        Died: the zygote failed to start.
+        CannotError: the simulator does not work with this Python.
+        Died: the zygote failed to start for another reason.
     """
 
     def __init__(
@@ -359,10 +357,3 @@ class Process:
         os.close(self._traceback_fd)
         with _zygotes.lock:
             _zygotes.children.pop(self, None)
-
-
-def require_support() -> None:
-    """Raise Unsupported if this machine cannot simulate Python programs."""
-    require_platform("simulating Python programs")
-    if (reason := why_unsupported()) is not None:
-        raise Unsupported(f"cannot simulate Python programs here: {reason}. Use --on local.")

@@ -7,6 +7,7 @@ call of a C function, which ``splitbrain.guest.preemption`` observes.
 from __future__ import annotations
 
 import ast
+import sys
 from collections.abc import Iterator
 from typing import Final
 
@@ -16,9 +17,19 @@ _C_TYPES: Final = frozenset(
     {"bytearray", "bytes", "dict", "float", "frozenset", "int", "list", "set", "str", "tuple"}
 )
 _LOOPS: Final = ast.For, ast.AsyncFor, ast.While
+_REPEATS_CONDITION: Final = sys.version_info < (3, 14)
+"""Whether CPython tests a loop's condition again before the backward jump, instead of after it."""
+_INLINED_TYPES: Final = frozenset(
+    name
+    for name, since in {"tuple": (3, 14), "list": (3, 15), "set": (3, 15)}.items()
+    if sys.version_info >= since
+)
+"""CPython compiles a call of these types with a generator expression to a loop without a call."""
 
 
 def _marked(value: ast.expr) -> ast.expr:
+    if isinstance(value, ast.Starred):  # the element of a comprehension, since Python 3.15
+        return ast.copy_location(ast.Starred(_marked(value.value), ast.Load()), value)
     return ast.copy_location(ast.Call(ast.Name(MARKER, ast.Load()), [value], []), value)
 
 
@@ -46,6 +57,11 @@ def _continues(node: ast.AST) -> bool:
     return any(isinstance(child, ast.Continue) for child in ast.walk(node))
 
 
+def _is_inlined(call: ast.Call) -> bool:
+    has_generator = len(call.args) == 1 and isinstance(call.args[0], ast.GeneratorExp)
+    return has_generator and getattr(call.func, "id", "") in _INLINED_TYPES
+
+
 class _Marker(ast.NodeTransformer):
     def __init__(self, types: frozenset[str]) -> None:
         self._types = types
@@ -60,17 +76,22 @@ class _Marker(ast.NodeTransformer):
         self.generic_visit(node)
         vars(node).update(kept)
         if isinstance(node, ast.Call) and getattr(node.func, "id", "") in self._types:
-            return _marked(node)
+            return node if _is_inlined(node) else _marked(node)
         if isinstance(node, ast.Continue):
             return [_marker(node), node]
-        if isinstance(node, ast.While) and not isinstance(node.test, ast.Constant):
+        if (
+            _REPEATS_CONDITION
+            and isinstance(node, ast.While)
+            and not isinstance(node.test, ast.Constant)
+        ):
             return node if node.orelse or _continues(node) else _rotated(node)
         if isinstance(node, _LOOPS):
             node.body.append(_marker(node))
         elif isinstance(node, ast.ListComp | ast.SetComp):
             node.elt = _marked(node.elt)
         elif isinstance(node, ast.DictComp):
-            node.value = _marked(node.value)
+            field = "value" if node.value else "key"  # {**entries for ...} has only a key
+            setattr(node, field, _marked(getattr(node, field)))
         return node
 
 

@@ -33,7 +33,8 @@ from splitbrain.substrates.sim.python.node import NodeEnvironment, PythonNode
 from splitbrain.substrates.sim.python.observers import Observers
 from splitbrain.substrates.sim.python.options import PythonOptions, stall_selection
 from splitbrain.substrates.sim.python.preloads import imports_of_run
-from splitbrain.substrates.sim.python.process import Image, require_support
+from splitbrain.substrates.sim.python.process import Image
+from splitbrain.substrates.sim.python.support import require_support
 from splitbrain.substrates.sim.python.tcp import Network
 from splitbrain.substrates.sim.testbed import SimTestbed
 from splitbrain.substrates.tools.private import data_parent

@@ -11,7 +11,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from observe import Descriptor, attempt, keep, main, scenario
+from observe import Descriptor, attempt, keep, main, pipe, scenario
 
 
 def content(name):
@@ -247,8 +247,27 @@ def flush_ranges():
     for access in (mmap.ACCESS_WRITE, mmap.ACCESS_READ, mmap.ACCESS_COPY):
         with mmap.mmap(file, 0, access=access) as memory:
             spans = (0,), (4096,), (4096, 904), (4096, 905), (1, 1), (0, 0), (-1, 1), (0.0, 1)
-            yield [attempt(memory.flush, *span) for span in spans]
+            yield [attempt(memory.flush, *span) for span in (*spans, (0, -1), (8192,))]
+            yield [attempt(memory.flush, flags=flags) for flags in range(9)]  # since 3.15
         yield attempt(memory.flush)
+
+
+@scenario
+def default_buffer_size():
+    with open("buffered", "wb") as file:
+        yield file.write(bytes(100_000)), len(content("buffered"))
+
+
+@scenario
+def calls_since_python_3_14():
+    reader, writer = pipe()
+    for fd in (reader.fileno(), opened(created("original"), os.O_RDONLY)):
+        buffer = bytearray(4)
+        yield writer.send(b"ab"), attempt(lambda: os.readinto(fd, buffer)), buffer  # noqa: B023
+    yield (
+        attempt(lambda: Path("original").copy("duplicate").move("relocated").name),
+        content("relocated"),
+    )
 
 
 @scenario

@@ -51,7 +51,9 @@ def locks():
 @scenario
 def reentrant_locks():
     lock = threading.RLock()
+    yield attempt(lambda: lock.locked())  # since Python 3.14
     yield attempt(lock.release), lock.acquire(), lock.acquire(False)
+    yield in_thread(lambda: lock.locked())
     yield in_thread(lock.acquire, timeout=BRIEF_S), in_thread(lock.release)
     lock.release()
     yield in_thread(lock.acquire, False)

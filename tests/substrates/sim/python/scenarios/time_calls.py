@@ -3,6 +3,7 @@
 
 import copy
 import datetime as dt
+import decimal
 import email.utils
 import logging
 import os
@@ -10,6 +11,7 @@ import pickle
 import random
 import sched
 import secrets
+import sys
 import time
 import uuid
 import warnings
@@ -23,6 +25,11 @@ MOMENT = dt.datetime(2024, 2, 29, 12, 30, 15, 5, dt.UTC)
 
 def is_now(timestamp):
     return abs(timestamp - time.time()) < 60
+
+
+@scenario
+def timeouts_of_any_real_type():
+    yield sys.version_info < (3, 15) or attempt(time.sleep, decimal.Decimal("0.001"))
 
 
 @scenario
