@@ -6,6 +6,7 @@ import argparse
 from pathlib import Path
 
 from scripts.reference import api, cli, components, generators, support, wordings
+from scripts.reference.markdown import wrapped
 
 DOCS = Path(__file__).parents[2] / "docs"
 PAGES = {
@@ -34,7 +35,7 @@ def main() -> None:
     texts = {databases: support.with_table(databases.read_text(encoding="utf-8"))}
     texts[wordings.PATH] = wordings.text()
     for name, page in PAGES.items():
-        title, *blocks = (block.strip("\n") for block in page() if block)
+        title, *blocks = (wrapped(block.strip("\n")) for block in page() if block)
         texts[DOCS / name] = "\n\n".join([title, NOTICE, *blocks]) + "\n"
     stale = []
     for path, text in texts.items():

@@ -14,7 +14,15 @@ from typing import Any, Protocol
 
 import splitbrain
 import splitbrain.cluster
-from scripts.reference.markdown import code_list, docstring, fenced, inline, signature, table
+from scripts.reference.markdown import (
+    code_list,
+    docstring,
+    documented_attributes,
+    fenced,
+    inline,
+    signature,
+    table,
+)
 from splitbrain.contracts.deployment import PROTOCOLS
 
 INTRODUCTION = """
@@ -24,10 +32,17 @@ The public API consists of the modules `splitbrain`, [`splitbrain.generators`](g
 All other modules are internal. For examples, see
 [Using splitbrain from Python](../reference/python.md), [Plugins](../guides/plugins.md) and
 [Systems](systems.md). `splitbrain.__version__` is the installed version.
+
+The names that most plugins and tests need are described in full. The others have a summary, and
+Python's `help` prints their complete documentation, as in `help(splitbrain.FaultInjector)`.
 """
 MINITIKV_INTRODUCTION = """
 The module `splitbrain.cluster` is part of the [public API](../reference/api.md). For examples, see
-[The minitikv client](client.md).
+[The minitikv client](client.md). Python's `help` describes each attribute and member, as in
+`help(splitbrain.cluster.ClientOptions)`.
+
+For a real TiKV, set `ClientOptions.trust_refusals` to False. Otherwise the client assumes that a write
+was not applied after a StaleCommand or RegionNotFound error, which holds for minitikv.
 """
 TOPICS = {
     "Running and checking": "run check RunResult TestSpec",
@@ -58,6 +73,13 @@ TOPICS = {
     "Fault sequences": "sequence Play",
     "Simulation": "CoveragePoint Agreement",
 }
+DETAILED = (
+    "run check RunResult SystemUnderTest Deployment Server Driver FaultModel protocols Program "
+    "SqlDatabase Dialect Stack Sweep Service Definite Undecodable Taken outcome "
+    "undetermined_after_retry Versioned proxied report_revision Workload fault FaultWording Play "
+    "StandardOptions"
+)
+"""The names whose whole docstring is shown, because most plugins or correct verdicts need it."""
 UNLISTED = "__version__"
 """The public names without a section."""
 
@@ -71,11 +93,6 @@ def page() -> Iterator[str]:
     if missing := set(splitbrain.__all__).difference(UNLISTED.split(), *topics.values()):
         raise ValueError(f"add these public names to TOPICS: {', '.join(sorted(missing))}")
     yield from ("# Python API", INTRODUCTION)
-    rows = [
-        (f"[{topic}](#{topic.lower().replace(' ', '-')})", code_list(values))
-        for topic, values in topics.items()
-    ]
-    yield table(("Topic", "Names"), rows)
     for topic, values in topics.items():
         yield f"## {topic}"
         for name, value in values.items():
@@ -98,11 +115,34 @@ def _section(name: str, value: Any) -> Iterator[str]:
         return
     if inspect.isfunction(value) or _has_constructor(value):
         yield fenced("python", signature(name, value))
+    if name in DETAILED.split():
+        yield from _details(value)
+    else:
+        yield from _summary(value)
+
+
+def _details(value: Any) -> Iterator[str]:
     yield from docstring(value.__doc__)
-    if inspect.isclass(value):
-        yield from _members(value)
-    elif value is splitbrain.protocols:
+    if value is splitbrain.protocols:
         yield table(("Protocol", "Method", "Description"), _protocol_methods())
+    elif inspect.isclass(value) and (members := list(_members(value))):
+        yield table(
+            ("Member", "Description"), ((f"`{label}`", text) for label, text in members)
+        )
+
+
+def _summary(value: Any) -> Iterator[str]:
+    """Yield the first paragraph of the docstring, and the names that a class defines."""
+    yield next(docstring(value.__doc__))
+    if not inspect.isclass(value):
+        return
+    if issubclass(value, Enum):
+        yield f"Values: {code_list(value.__members__)}."
+        return
+    if attributes := documented_attributes(value.__doc__):
+        yield f"Attributes: {code_list(attributes)}."
+    if members := [label for label, _ in _members(value) if label not in attributes]:
+        yield f"Members: {code_list(members)}."
 
 
 def _constant_docstring(name: str) -> str:
@@ -144,12 +184,8 @@ def _has_constructor(value: Any) -> bool:
     )
 
 
-def _members(cls: type) -> Iterator[str]:
-    """Yield the values of an enumeration, or the documented methods and properties of a class."""
-    if issubclass(cls, Enum):
-        yield f"Values: {code_list(cls.__members__)}."
-        return
-    rows = []
+def _members(cls: type) -> Iterator[tuple[str, str]]:
+    """Yield the signature and description of each documented method and property."""
     for name, member in vars(cls).items():
         if isinstance(member, property | cached_property):
             label = name
@@ -161,6 +197,4 @@ def _members(cls: type) -> Iterator[str]:
             block for block in docstring(member.__doc__) if not block.startswith(("|", "```"))
         ]
         if prose and not name.startswith("_"):
-            rows.append((f"`{label}`", " ".join(prose).replace("\n", " ")))
-    if rows:
-        yield table(("Member", "Description"), rows)
+            yield label, " ".join(prose).replace("\n", " ")

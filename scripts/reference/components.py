@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from itertools import groupby
 
-from scripts.reference.markdown import code_list, docstring, fenced, inline, sentence, table
+from scripts.reference.markdown import code_list, docstring, inline, sentence, table
+from splitbrain import Shape
 from splitbrain.checkers.kind_descriptions import DESCRIPTIONS, ORDER_SUFFIXES, UNKNOWN_REASONS
-from splitbrain.commands.listing import bug_command, needs_text
+from splitbrain.commands.listing import needs_text
 from splitbrain.commands.option_listing import by_owner, entries
-from splitbrain.nemesis.base import FaultInjector
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.faults import described_faults
 
@@ -24,29 +25,39 @@ unknown name or an invalid value is rejected before the run starts. minitikv and
 adds [the options that a plugin defines](../guides/plugins.md#options). With `--json`, each
 option has the keys `name`, `description`, `owner`, `type`, `values`, `minimum`, `maximum`,
 `default` and `systems`.
+
+The *server settings* in a system's section set the setting of that name on the servers that
+splitbrain starts. `splitbrain list options --system NAME` prints the values that hunts try.
 """
 MINITIKV_OPTIONS_INTRODUCTION = """
 These options configure minitikv and its clients. The [general options](../reference/options.md) also
-apply, and that page explains how to set them.
+apply, and that page explains how to set them. The options that only tune minitikv are listed by name.
+`splitbrain list options --system minitikv` prints their values, defaults and descriptions.
 """
 MINITIKV_FAULTS_INTRODUCTION = """
 minitikv has these faults in addition to the [general ones](../reference/faults.md). Some of them
-require a particular [cluster layout](README.md#cluster-layout).
+require a particular [cluster layout](README.md#cluster-layout). The docstring of each fault in
+`splitbrain.systems.minitikv.faults` describes how its effect is confirmed, and how it ends.
 """
 FAULTS_INTRODUCTION = """
 Pass these names to `--nemesis`, or use them in a [schedule](../reference/fault-timing.md#schedules).
 See [Fault targets and timing](fault-timing.md) for where and when they strike, and
 [Fault models](../reference/fault-models.md#proof-of-effect) for the rules of all proofs.
-minitikv has [further faults](../minitikv/faults.md).
+minitikv has [further faults](../minitikv/faults.md). `splitbrain list faults` prints a one-line
+summary of each fault that `--nemesis` accepts.
+
+The *link parameters* are {link_parameters}.
+When a fault that delays, drops, duplicates or corrupts messages ends,
+they are delivered normally again.
 """
 SEQUENCES_INTRODUCTION = """
 Pass these names to `--sequence`, or to `sequences` in a drill or in Python. See
-[Fault sequences](../reference/sequence-details.md) for how they are played, and how to write one. A
-sequence injects its optional faults only if the test supports them, and a hunt supplies its presets.
+[Fault sequences](../reference/sequence-details.md) for how they are played, and how to write one.
 
 `splitbrain list sequences --load FILE` also lists a plugin's sequences. With `--json`, each has the
 keys `name`, `description`, `needs`, `uses`, `min_nodes`, `presets`, `crash_points`,
-`stops_majority` and `spares_leader`.
+`stops_majority` and `spares_leader`. A sequence injects the faults in `uses` only if the test supports
+them, and a hunt supplies its `presets`.
 """
 WORKLOADS_INTRODUCTION = """
 A workload defines the operations that clients perform, and how the results are checked. It is the
@@ -63,7 +74,20 @@ These deliberate bugs show that splitbrain detects what it claims to detect. `--
 Each is a subclass that overrides a single method of the correct code, so the correct code contains no
 switches for them. `splitbrain selftest`
 [hunts for all of them](../reference/hunts.md#testing-the-hunt).
+
+`splitbrain list bugs` prints the command that detects each bug, and how many of 20 seeds do so.
+The docstring of each subclass in `splitbrain.cluster.bugs` explains why the bug is wrong,
+and which faults reveal it.
 """
+LINK_PARAMETERS = Shape.__struct_fields__
+LINK_HEALING = " When the fault ends, messages are delivered normally again."
+"""A sentence that the introduction has once for all faults."""
+SERVER_SETTING = re.compile(
+    r"The \S+ setting of the servers that splitbrain starts\.( Hunts try .*)?"
+)
+"""The description of an option that only passes its value to a server."""
+MINITIKV_TUNING = ("minitikv stores", "minitikv placement driver", "minitikv clients")
+"""The groups of options that are listed only by name."""
 
 
 def options_page() -> Iterator[str]:
@@ -83,6 +107,12 @@ def _option_tables(*, of_minitikv: bool) -> Iterator[str]:
         if owner.startswith("minitikv") != of_minitikv:
             continue
         yield f"## {owner}"
+        if owner in MINITIKV_TUNING:
+            yield f"{code_list(entry.name for entry in group)}."
+            continue
+        settings = [
+            entry.name for entry in group if SERVER_SETTING.fullmatch(entry.option.description)
+        ]
         rows = [
             (
                 f"`{entry.name}`",
@@ -91,13 +121,20 @@ def _option_tables(*, of_minitikv: bool) -> Iterator[str]:
                 sentence(entry.option.description),
             )
             for entry in group
+            if entry.name not in settings
         ]
-        yield table(("Option", "Values", "Default", "Description"), rows)
+        if rows:
+            yield table(("Option", "Values", "Default", "Description"), rows)
+        if settings:
+            yield f"Server settings: {code_list(settings)}."
 
 
 def faults_page() -> Iterator[str]:
     """Yield the blocks of the page."""
-    yield from ("# Faults", FAULTS_INTRODUCTION)
+    yield from (
+        "# Faults",
+        FAULTS_INTRODUCTION.format(link_parameters=code_list(LINK_PARAMETERS)),
+    )
     yield from _fault_sections(of_minitikv=False)
 
 
@@ -114,22 +151,22 @@ def _fault_sections(*, of_minitikv: bool) -> Iterator[str]:
         for name, fault in sorted({**bundled.injectors, **bundled.nemeses}.items())
         if ("minitikv" in fault.__module__) == of_minitikv
     }
-    rows = [(f"[`{name}`](#{name})", sentence(_summary(each))) for name, each in faults.items()]
-    yield table(("Fault", "Effect"), rows)
     for name, fault in faults.items():
         yield f"## {name}"
-        yield from docstring(fault.__doc__ or fault.description)
+        for block in docstring(fault.__doc__ or fault.description):
+            if not (of_minitikv and block.startswith("To confirm")):
+                yield block.replace(LINK_HEALING, "")
         if name not in bundled.nemeses:
             yield "This fault can be used only in a schedule, not with `--nemesis`."
         required = fault.required_parameters
         if required:
             yield f"A schedule entry must set {code_list(required)}."
-        if optional := [key for key in fault.optional_parameters or () if key not in required]:
+        optional = [key for key in fault.optional_parameters or () if key not in required]
+        if set(LINK_PARAMETERS) <= {*required, *optional}:
+            others = code_list(key for key in optional if key not in LINK_PARAMETERS)
+            yield f"It accepts the link parameters, and also {others}."
+        elif optional:
             yield f"Its optional parameters are {code_list(optional)}."
-
-
-def _summary(fault: type[FaultInjector]) -> str:
-    return fault.description or next(docstring(fault.__doc__))
 
 
 def sequences_page() -> Iterator[str]:
@@ -140,25 +177,18 @@ def sequences_page() -> Iterator[str]:
             f"`{name}`",
             sentence(each.description) + " It steps through crash points." * each.crash_points,
             needs_text(each),
-            ", ".join(each.uses),
-            ", ".join(each.presets),
         )
         for name, each in builtin().sequences.items()
     ]
-    yield table(("Sequence", "Description", "Needs", "Optional faults", "Presets"), rows)
+    yield table(("Sequence", "Description", "Needs"), rows)
 
 
 def workloads_page() -> Iterator[str]:
     """Yield the blocks of the page."""
     yield from ("# Workloads", WORKLOADS_INTRODUCTION)
-    descriptions = {
-        name: list(docstring(getattr(factory, "func", factory).__doc__))
-        for name, factory in sorted(builtin().workloads.items())
-    }
-    rows = [(f"[`{name}`](#{name})", blocks[0]) for name, blocks in descriptions.items()]
-    yield table(("Workload", "Summary"), rows)
-    for name, blocks in descriptions.items():
-        yield from (f"## {name}", *blocks)
+    for name, factory in sorted(builtin().workloads.items()):
+        yield f"## {name}"
+        yield from docstring(getattr(factory, "func", factory).__doc__)
 
 
 def anomalies_page() -> Iterator[str]:
@@ -190,8 +220,8 @@ def anomalies_page() -> Iterator[str]:
 def bugs_page() -> Iterator[str]:
     """Yield the blocks of the page."""
     yield from ("# Seeded bugs", BUGS_INTRODUCTION)
-    for name, bug in sorted(builtin().systems["minitikv"]().bugs.items()):
-        yield f"## {name}"
-        yield from (block for block in docstring(bug.story) if not block.startswith("Probe:"))
-        yield f"This command detects it with {bug.share} of the seeds from 1 to 20:"
-        yield fenced("sh", bug_command(bug))
+    rows = [
+        (f"`{name}`", sentence(next(docstring(bug.story)).removeprefix("Bug: ")))
+        for name, bug in sorted(builtin().systems["minitikv"]().bugs.items())
+    ]
+    yield table(("Bug", "Behavior"), rows)

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import inspect
-import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any
 
-from scripts.reference.markdown import code_list, docstring, fenced, signature, table
+from scripts.reference.markdown import code_list, docstring, signature, table
 from splitbrain import Stream, generators
 
 INTRODUCTION = """
@@ -18,13 +17,15 @@ A generator is an immutable value with two methods. `op(test, ctx)` returns the 
 with the next generator. It returns `PENDING` if no operation is ready, and `None` if the generator is
 exhausted. `update(test, ctx, event)` receives each event of the test, and returns the next generator.
 
-`invocations(gen)` and `simulate(gen)` run a generator with simulated clients, so you can try every
-example at a Python prompt after these imports:
+`invocations(gen)` and `simulate(gen)` run a generator with simulated clients, so you can try it at a
+Python prompt. `help` prints the details and examples of a combinator, as in `help(reserve)`.
 
 ```pycon
->>> from splitbrain.generators import *  # replaces the built-in map and filter
->>> from splitbrain import HarnessError
->>> from msgspec.structs import replace
+>>> from splitbrain.generators import clients, invocations, repeat, reserve
+>>> gen = reserve(1, repeat({"f": "w"}, times=5), repeat({"f": "r"}, times=5))
+>>> ops = invocations(clients(gen), concurrency=3)
+>>> sorted({(op.f, op.process) for op in ops})
+[('r', 1), ('r', 2), ('w', 0)]
 ```
 
 splitbrain validates every operation that a generator returns. If an operation is malformed or the
@@ -84,23 +85,23 @@ def page() -> Iterator[str]:
     yield from ("# Generators", INTRODUCTION)
     for heading, names in GROUPS.items():
         yield f"## {heading}"
-        for name in names.split():
-            yield from _section(name, getattr(generators, name))
+        yield _summaries({name: getattr(generators, name) for name in names.split()})
     yield "## Random choices"
     yield (
         "Use `ctx.random` for all random choices, so that the seed determines them. It has the "
         "methods of `random.Random`, and also these:"
     )
-    for name, method in vars(Stream).items():
-        if inspect.isfunction(method):
-            yield from _section(name, method)
+    yield _summaries(
+        {name: method for name, method in vars(Stream).items() if inspect.isfunction(method)}
+    )
     yield "## Jepsen equivalents"
     rows = [(jepsen, code_list(ours.split(", "))) for jepsen, ours in JEPSEN.items()]
     yield table(("Jepsen", "splitbrain"), rows)
 
 
-def _section(name: str, function: Any) -> Iterator[str]:
-    yield f"### {name}"
-    yield fenced("python", signature(name, function))
-    for block in docstring(function.__doc__):
-        yield re.sub(r">>> from .* import .*\n", "", block)  # the introduction has the imports
+def _summaries(functions: Mapping[str, Any]) -> str:
+    rows = [
+        (f"`{signature(name, function)}`", next(docstring(function.__doc__)))
+        for name, function in functions.items()
+    ]
+    return table(("Function", "Description"), rows)

@@ -51,7 +51,7 @@ def fenced(language: str, code: str) -> str:
 def signature(name: str, function: Callable[..., Any]) -> str:
     """Return a function's name and parameters, without annotations."""
     parameters = [
-        parameter.replace(annotation=parameter.empty)
+        parameter.replace(annotation=parameter.empty, default=_abbreviated(parameter.default))
         for parameter in inspect.signature(function).parameters.values()
         if parameter.name not in ("self", "cls") and not parameter.name.startswith("_")
     ]
@@ -61,17 +61,39 @@ def signature(name: str, function: Callable[..., Any]) -> str:
     return prefix + name + re.sub(r"<[^<>]*>", "...", text)
 
 
+def _abbreviated(default: object) -> object:
+    """Replace a long default value with an object that a signature shows as ``...``."""
+    return object() if len(repr(default)) > 100 else default
+
+
+def wrapped(block: str) -> str:
+    """Break a long paragraph into lines. Tables, lists and code are returned unchanged."""
+    if "\n" in block or len(block) <= 300:
+        return block
+    return textwrap.fill(block, 120, break_long_words=False, break_on_hyphens=False)
+
+
 def docstring(text: str | None) -> Iterator[str]:
     """Yield the blocks of a Google-style docstring."""
     paragraphs = filter(None, re.split(r"\n\s*\n", inspect.cleandoc(text or "")))
     for language, group in groupby(paragraphs, _language):
         if language:
             code = textwrap.dedent(("\n" if language == "pycon" else "\n\n").join(group))
-            # The doctests of the combinators import from an internal module.
-            code = code.replace("splitbrain.harness.generator ", "splitbrain.generators ")
             yield fenced(language, code)
         else:
             yield from map(_block, group)
+
+
+def documented_attributes(text: str | None) -> list[str]:
+    """Return the names in the section ``Attributes`` of a docstring."""
+    section = inspect.cleandoc(text or "").partition("\nAttributes:\n")[2].partition("\n\n")[0]
+    return [name for name, _ in _entries(section) if name]
+
+
+def _entries(section: str) -> Iterator[tuple[str, str]]:
+    for entry in re.split(r"\n(?=\S)", textwrap.dedent(section)):
+        name, _, text = entry.partition(": ")
+        yield name, text
 
 
 def _language(paragraph: str) -> str:
@@ -84,10 +106,7 @@ def _language(paragraph: str) -> str:
 def _block(paragraph: str) -> str:
     heading, _, body = paragraph.partition("\n")
     if heading in _SECTION_COLUMNS:
-        entries = (
-            entry.partition(": ") for entry in re.split(r"\n(?=\S)", textwrap.dedent(body))
-        )
-        rows = [(f"`{name}`", sentence(text)) for name, _, text in entries]
+        rows = [(f"`{name}`", sentence(text)) for name, text in _entries(body)]
         return table((_SECTION_COLUMNS[heading], "Description"), rows)
     introduction, *items = re.split(r"(?:^|\n)[-*] ", paragraph.replace("::", ":"))
     bullets = "\n".join(f"- {inline(item)}" for item in items)

@@ -18,7 +18,7 @@ def test_generated_pages_match_the_code():
 
 @pytest.mark.parametrize(
     ("page", "minimum"),
-    [("guides/pytest.md", 5), ("reference/python.md", 7), ("reference/generators.md", 50)],
+    [("guides/pytest.md", 5), ("reference/python.md", 7), ("reference/generators.md", 3)],
 )
 def test_interactive_examples_give_the_documented_output(page, minimum, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
