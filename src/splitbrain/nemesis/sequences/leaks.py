@@ -1,4 +1,8 @@
-"""A sequence that looks for the resources that a node loses with each outage."""
+"""A sequence that looks for the resources that a node loses with each outage.
+
+A count becomes a lead if it keeps growing with the outage, stops growing without it, and keeps most
+of its growth after a wait. A leak that skips two repetitions in a row goes unnoticed.
+"""
 
 from __future__ import annotations
 

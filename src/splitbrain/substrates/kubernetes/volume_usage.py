@@ -1,4 +1,10 @@
-"""Looks into running containers, because a specification does not show which volume holds the data."""
+"""Looks into running containers, because a specification does not show which volume holds the data.
+
+A volume holds a container's data if it is mounted as a writable directory, a process has a file there
+open for writing, and no process has such a file open in the container's own file system. A file in
+append or write-only mode counts only if the process also has its working directory on the volume, and
+the file is neither its standard output or error, nor a ``*.log`` within two levels of that directory.
+"""
 
 from __future__ import annotations
 

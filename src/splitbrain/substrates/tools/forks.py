@@ -2,6 +2,9 @@
 
 The kernel adds a child's page faults to its parent's counters when the parent waits for it. Until
 then, the child is a zombie. This module also runs on SSH hosts, with only Python 3.9.
+
+Children go undetected with ``SA_NOCLDWAIT``, or if SIGCHLD is ignored and the executable is static or
+forks only through a library.
 """
 
 from __future__ import annotations
