@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import importlib
 import json
 import os
 import selectors
@@ -92,6 +93,7 @@ def _trace(launcher: str, search_path: str, mounts: Mapping[str, bool]) -> None:
     own_tracer = tracer.Tracer(selectors.DefaultSelector(), lambda *_: None)
     pid = _find_process(launcher)
     # Absolute symbolic links must resolve as in the program, but none of its code may be imported.
+    importlib.import_module("fcntl")  # ``busy_lock`` imports it on first use
     sys.meta_path.clear()
     os.chroot(f"/proc/{pid}/root")
     os.chdir("/")
