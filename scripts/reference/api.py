@@ -77,7 +77,7 @@ DETAILED = (
     "run check RunResult SystemUnderTest Deployment Server Driver FaultModel protocols Program "
     "SqlDatabase Dialect Stack Sweep Service Definite Undecodable Taken outcome "
     "undetermined_after_retry Versioned proxied report_revision Workload fault FaultWording Play "
-    "StandardOptions"
+    "StandardOptions FaultInjector SequentialObject Variations Anomaly Result maintenance"
 )
 """The names whose whole docstring is shown, because most plugins or correct verdicts need it."""
 UNLISTED = "__version__"

@@ -32,8 +32,8 @@ from splitbrain.errors import NotInstalled
 def command(image: str, namespace: str) -> None:
     """Print the Kubernetes manifests that install the minitikv operator.
 
-    Pipe the output to 'kubectl apply -f -'. This command is also available as 'splitbrain
-    kubernetes'. To test a database that runs on Kubernetes, use 'splitbrain run --on kubernetes'.
+    Pipe the output to 'kubectl apply -f -'. To test a database that runs on Kubernetes, use
+    'splitbrain run --on kubernetes'.
     """
     try:
         import yaml
