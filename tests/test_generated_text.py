@@ -164,6 +164,7 @@ def test_the_installation_on_a_host_keeps_its_path(text):
 
 
 @given(NAME)
+@example("".join(map(chr, range(256))))
 def test_a_seeds_file_keeps_names_and_notes(text):
     entry = seeds.FailingSeed(verdict="invalid", since="2026-01-01", note=text)
     assert (

@@ -322,7 +322,7 @@ def cpu_usage() -> tuple[float, float]:
     if quota.isdecimal() and int(quota) < len(cores) * int(period) and "usage_usec" in used:
         used_s = int(used[used.index("usage_usec") + 1]) / 1e6
         return used_s, time.monotonic() * int(quota) / int(period)
-    names = {f"cpu{core}" for core in cores}
+    names = {f"cpu{core}" for core in cores}  # psutil would renumber them if one is offline
     idle = total = 0
     for name, *ticks in map(str.split, _read_text(Path("/proc/stat")).splitlines()):
         if name in names:
@@ -344,10 +344,9 @@ def _cgroup_cores(limit: str, cores: int) -> int:
 
 def free_memory() -> int:
     """Return the bytes of memory that are available."""
-    if not is_linux():  # macOS has no figure for available memory, so use half of the total
-        return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2
-    fields = dict(line.split(":") for line in _read_text(Path("/proc/meminfo")).splitlines())
-    free_bytes = int(fields.get("MemAvailable", "1000000000 kB").split()[0]) << 10
+    import psutil
+
+    free_bytes = psutil.virtual_memory().available
     limit, used = _read_text(_CGROUP / "memory.max"), _read_text(_CGROUP / "memory.current")
     if limit.isdecimal() and used.isdecimal():
         free_bytes = min(free_bytes, int(limit) - int(used))

@@ -80,6 +80,7 @@ NODE = (
     "!cluster/frontends/**/*.py",
     "env/**/*.py",
     "!env/http_server.py",
+    "!env/memory.py",
     "!env/signals.py",
     "errors.py",
     "masking.py",

@@ -8,7 +8,6 @@ packages still see Linux, because their real builds for those platforms work.
 import builtins
 import ctypes
 import errno
-import mmap
 import os
 import select
 import signal
@@ -73,31 +72,10 @@ def disguise(module, name, replacement=MISSING):
     setattr(type(module), name, property(get, assign))
 
 
-PROC = os.open("/proc", os.O_RDONLY)
-
-
-def resident_bytes(pid):
-    descriptor = os.open(f"{pid}/statm", os.O_RDONLY, dir_fd=PROC)
-    with open(descriptor, "rb") as file:
-        return int(file.read().split()[1]) * mmap.PAGESIZE
-
-
-def proc_pid_rusage(pid, _flavor, usage):
-    footprint = ctypes.c_uint64.from_buffer(usage, 72)
-    footprint.value = resident_bytes(pid)
-    return 0
-
-
-def get_process_memory_info(_process, counters, _size):
-    working_set = ctypes.c_size_t.from_buffer(counters.contents, 16)
-    working_set.value = resident_bytes(os.getpid())
-    return 1
-
-
 def load_system_library(_name, **_options):
     if IS_WINDOWS:
         raise TypeError("Windows has no default library")
-    return SimpleNamespace(proc_pid_rusage=proc_pid_rusage)
+    return SimpleNamespace()
 
 
 class WindowsPopen(subprocess.Popen):
@@ -113,9 +91,14 @@ def import_on_windows(name, namespace=None, *arguments, real=builtins.__import__
     return real(name, namespace, *arguments, **options)
 
 
+def is_in_psutil():
+    """Whether psutil caused the audit event. Its builds for other platforms do not read /proc."""
+    return sys._getframe(2).f_globals.get("__name__", "").startswith("psutil.")
+
+
 def reject_linux_features(event, arguments):
     if event in ("open", "os.listdir", "os.scandir"):
-        if f"{arguments[0]}/".startswith(LINUX_DIRECTORIES):
+        if f"{arguments[0]}/".startswith(LINUX_DIRECTORIES) and not is_in_psutil():
             raise FileNotFoundError(errno.ENOENT, "No such file or directory", arguments[0])
     elif event == "socket.bind" and isinstance(arguments[1], tuple):
         host = arguments[1][0]
@@ -133,8 +116,6 @@ disguise(sys, "platform", PLATFORM)
 disguise(ctypes, "CDLL", load_system_library)
 disguise(ctypes, "PyDLL", load_system_library)
 if IS_WINDOWS:
-    kernel32 = SimpleNamespace(K32GetProcessMemoryInfo=get_process_memory_info)
-    disguise(ctypes, "windll", SimpleNamespace(kernel32=kernel32))
     disguise(subprocess, "Popen", WindowsPopen)
     builtins.__import__ = import_on_windows
     sys.stdout.reconfigure(encoding="cp1252", errors="strict", newline="\r\n")

@@ -5,7 +5,7 @@ after five consecutive passes. One pass would be enough in simulation, but it pr
 processes.
 
     [smoke."registers/sim"]
-    7 = { verdict = "invalid", since = "2026-11-25", passes = 0 }
+    7 = {verdict = "invalid", since = "2026-11-25", passes = 0}
 
 Several drills can share one file. To update it, a drill locks the directory, rereads the file and
 replaces it atomically, so no entry is lost and readers never see a partial file.
@@ -13,7 +13,6 @@ replaces it atomically, so no entry is lost and readers never see a partial file
 
 from __future__ import annotations
 
-import json
 import re
 import tomllib
 from collections.abc import Mapping
@@ -161,33 +160,16 @@ def _update_entries(entries: Entries, drill: str, outcome: SeedOutcome) -> bool:
 
 
 def _toml(entries: Entries) -> str:
-    """Format the entries as TOML.
+    import tomlkit
 
-    >>> print(_toml({"a": {"b c": {7: FailingSeed(verdict="invalid", since="2026-11-25")}}})[-72:])
-    [a."b c"]
-    7 = { verdict = "invalid", since = "2026-11-25", passes = 0 }
-    <BLANKLINE>
-    """
-    parts = [_HEADER]
+    tables: dict[str, dict[str, dict[str, object]]] = {}
     for drill, scenarios in sorted(entries.items()):
         for scenario, seeds in sorted(scenarios.items()):
-            if seeds:
-                lines = [f"{seed} = {_inline(seeds[seed])}" for seed in sorted(seeds)]
-                header = f"[{_key(drill)}.{_key(scenario)}]"
-                parts.append("\n".join([header, *lines]) + "\n")
-    return "\n".join(parts)
-
-
-def _inline(entry: FailingSeed) -> str:
-    fields = f"verdict = {_quoted(entry.verdict)}, since = {_quoted(entry.since)}"
-    note = f", note = {_quoted(entry.note)}" if entry.note else ""
-    return f"{{ {fields}, passes = {entry.passes}{note} }}"
-
-
-def _key(word: str) -> str:
-    return word if re.fullmatch(r"[A-Za-z0-9_-]+", word) else _quoted(word)
-
-
-def _quoted(text: str) -> str:
-    """Quote a TOML string. Unlike in JSON, DEL is escaped and non-ASCII characters are not."""
-    return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007f")
+            for seed, entry in sorted(seeds.items()):
+                fields = msgspec.structs.asdict(entry)
+                if not entry.note:
+                    del fields["note"]
+                row = tomlkit.inline_table()
+                row.update(fields)
+                tables.setdefault(drill, {}).setdefault(scenario, {})[str(seed)] = row
+    return f"{_HEADER}\n{tomlkit.dumps(tables)}"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import json
 import os
 import shutil
 import tomllib
@@ -139,18 +138,14 @@ def _replace(path: Path, content: bytes) -> None:
 
 
 def _text_with(path: Path, entry: KnownFinding) -> str:
+    import tomlkit
+
     text = read_text(path) if path.exists() else _HEADER
-    fields = msgspec.structs.asdict(entry)
-    rows = [f"{name} = {_toml(value)}" for name, value in fields.items() if value]
-    text = "\n".join((text.rstrip(), "", f"[[{_TABLE}]]", *rows, ""))
+    fields = {name: value for name, value in msgspec.to_builtins(entry).items() if value}
+    text = f"{text.rstrip()}\n\n{tomlkit.dumps({_TABLE: [fields]})}"
     try:
         tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:  # the file has an inline array
         problem = f"cannot add a finding, unless each one begins with [[{_TABLE}]]"
         raise MalformedFile(path, None, problem) from error
     return text
-
-
-def _toml(value: str | Sequence[str]) -> str:
-    """JSON's strings and arrays are also TOML, except that TOML must escape DEL."""
-    return json.dumps(value, ensure_ascii=False).replace("\x7f", r"\u007f")

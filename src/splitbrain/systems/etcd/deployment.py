@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from email.utils import parsedate_to_datetime
 from functools import partial
@@ -24,8 +23,8 @@ from splitbrain import (
     encode_value,
     maintenance,
     reads_own_node,
-    split_address,
 )
+from splitbrain.systems.common.http import request
 from splitbrain.systems.common.pods import ROLE_TIMEOUT_S
 from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.common.side_effects import HasCapacity
@@ -43,6 +42,7 @@ if TYPE_CHECKING:
 
 _STATUS_TIMEOUT_S: Final = 0.5
 _HEAD_START_S: Final = 3.0
+_DATE_TIMEOUT_S: Final = 1.0
 _STARTUP_LINES: Final = 1000
 
 
@@ -73,9 +73,10 @@ class EtcdDeployment(Deployment, HasCapacity):
         if self.spec.uses_local_programs:
             first = min(self.testbed.nodes.values(), key=peer_url)
             await start([first.name])
+            query = partial(request, first.ports[PEER], "/members", _HEAD_START_S)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_HEAD_START_S):
-                    await self.wait_until(partial(_responds_to_peers, first))
+                    await self.wait_until(query)
         await start(self.testbed.nodes)
 
     async def wait_ready(self) -> None:
@@ -178,13 +179,9 @@ class EtcdDeployment(Deployment, HasCapacity):
 
     async def server_time(self, node: str) -> int | None:
         """Return the ``Date`` header of an HTTP response."""
-        reader, writer = await asyncio.open_connection(*split_address(self.address(node)))
-        writer.write(b"GET /version HTTP/1.0\r\n\r\n")
-        try:
-            date = re.search(rb"\nDate: (.*)\r", await reader.read())
-        finally:
-            writer.close()
-        return int(parsedate_to_datetime(date[1].decode()).timestamp()) if date else None
+        response, _ = await request(self.address(node), "/version", _DATE_TIMEOUT_S)
+        date = response.getheader("Date")
+        return int(parsedate_to_datetime(date).timestamp()) if date else None
 
     async def transfer_leader(self, leader: str, to: str) -> None:
         from splitbrain.systems.etcd import operations
@@ -242,10 +239,3 @@ class EtcdDeployment(Deployment, HasCapacity):
         from splitbrain.systems.etcd import operations
 
         await operations.defragment(self.testbed, node)
-
-
-async def _responds_to_peers(node: Node) -> bytes:
-    reader, writer = await asyncio.open_connection(*split_address(node.ports[PEER]))
-    with contextlib.closing(writer):
-        writer.write(b"GET /members HTTP/1.1\r\nHost: etcd\r\n\r\n")
-        return await reader.readline()

@@ -8,7 +8,8 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from splitbrain import Testbed, Undetermined, split_address
+from splitbrain import Testbed, Undetermined
+from splitbrain.systems.common.http import request
 from splitbrain.systems.patroni.settings import REST_PORT
 
 _GET_TIMEOUT_S: Final = 2.0
@@ -33,27 +34,19 @@ class RestApi:
         self._address = testbed.client_address(node, port=REST_PORT)
 
     async def get(self, path: str) -> Response:
-        return await self._exchange(f"GET {path} HTTP/1.0\r\n\r\n", _GET_TIMEOUT_S)
+        return await self._exchange(path, _GET_TIMEOUT_S)
 
     async def post(self, path: str, fields: Mapping[str, str], *, login: str) -> Response:
+        basic = f"Basic {base64.b64encode(login.encode()).decode()}"
         body = json.dumps(fields)
-        request = (
-            f"POST {path} HTTP/1.0\r\n"
-            f"Authorization: Basic {base64.b64encode(login.encode()).decode()}\r\n"
-            f"Content-Length: {len(body)}\r\n\r\n{body}"
-        )
-        return await self._exchange(request, _POST_TIMEOUT_S)
+        return await self._exchange(path, _POST_TIMEOUT_S, body, Authorization=basic)
 
-    async def _exchange(self, request: str, timeout_s: float) -> Response:
+    async def _exchange(
+        self, path: str, timeout_s: float, body: str | None = None, **headers: str
+    ) -> Response:
         try:
             async with asyncio.timeout(timeout_s):
-                reader, writer = await asyncio.open_connection(*split_address(self._address))
-                try:
-                    writer.write(request.encode())
-                    head, body = (await reader.read()).decode().split("\r\n\r\n", 1)
-                finally:
-                    writer.close()
-            _, status, *_ = head.split()
-            return Response(int(status), body)
+                response, data = await request(self._address, path, timeout_s, body, **headers)
+            return Response(response.status, data.decode())
         except (OSError, ValueError) as error:
             raise Undetermined("no-response", f"{self._address}: {error!r}") from None
