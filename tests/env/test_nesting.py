@@ -72,10 +72,17 @@ def test_punctuation_in_toml_strings_comments_and_numbers_is_not_nesting() -> No
         f"d = '''\n{marks}'''\ne = [{'1.5, ' * 300}]\nf = {nested(DEPTH_MAX - 1)}\n"
     )
     assert parse_toml(text, "x") == tomllib.loads(text)
-    with pytest.raises(MalformedFile, match="x:10: a value is nested"):
+    with pytest.raises(MalformedFile, match="x: a value is nested"):
         parse_toml(f"{text}g = {nested(500)}", "x")
     with pytest.raises(MalformedFile, match="too many digits"):
         parse_toml(f"a = {'1' * 5000}", "x")
+
+
+@pytest.mark.parametrize("part", ["a", " 'a.b' ", r'"\""'])
+def test_a_very_long_dotted_key_never_reaches_the_parser(part: str, monkeypatch) -> None:
+    monkeypatch.delattr(tomllib, "loads")  # it would need tens of gigabytes
+    with pytest.raises(MalformedFile, match="nested too deeply"):
+        parse_toml(f"{'.'.join([part] * 100_000)} = 1", "x")
 
 
 @pytest.mark.parametrize(
@@ -94,6 +101,7 @@ def test_deeply_nested_toml_files_are_rejected(command: str) -> None:
         f"name = {nested(100_000)}",
         f"name = {'{a = ' * 300}1{'}' * 300}",
         f"{'.'.join('a' * 5000)} = 1",
+        f"{'.'.join('a' * 300)} = 1",
         f"[{' . '.join([repr('a')] * 5000)}]",
         f"name = {f'{{{key} = ' * 20}1{'}' * 20}",
     ):

@@ -2,7 +2,8 @@
 
 Parsers are recursive, and so is the code that later compares, copies or prints a value. Catching
 the parser's RecursionError is not enough, because a value that only just parses would fail in a
-later step. The depth is therefore measured before parsing, in linear time.
+later step, such as the storing of a run's history. A parsed TOML document is therefore measured.
+JSON is measured as text, which is faster, and also works for values that are decoded into structs.
 
     >>> decode_json('{"a": ["[[["]}')
     {'a': ['[[[']}
@@ -36,16 +37,10 @@ _NOT_STRUCTURE: Final = bytes(set(range(256)) - set(b'"[]{}'))
 _SQUARE: Final = bytes.maketrans(b"{}", b"[]")
 _USUAL_DEPTH: Final = 6
 _STEPS: Final = {**dict.fromkeys(b"[{", 1), **dict.fromkeys(b"]}", -1)}
-_TOML_TOKEN: Final = re.compile(
-    r"""
-    \#[^\n]*
-  | \"{3} (?:\\.|[^\\])*? (?:\"{3,5}|\\?\Z) | '{3} .*? (?:'{3,5}|\Z)
-  | \" (?:\\.|[^\"\\\n])* \"? | ' [^'\n]* '?
-  | (?P<mark>[][{}.,=\n])
-    """,
-    re.VERBOSE | re.DOTALL,
+_LONG_TOML_KEY: Final = (
+    r"""(?:\.[ \t]*+(?:[\w-]++|"(?:\\.|[^"\\\n])*+"|'[^'\n]*+')[ \t]*+){1000}"""
 )
-"""Matches comments, strings and punctuation. Unclosed strings match too, to keep the scan linear."""
+"""tomllib does not recurse for a dotted key, but needs memory that is quadratic in its length."""
 
 
 class NestedTooDeeply(msgspec.DecodeError, ValueError):
@@ -105,17 +100,11 @@ def parse_toml(text: str, path: object) -> dict[str, Any]:
     """
     import tomllib  # imported lazily, because most checks never read TOML
 
-    # Each part of a dotted key adds a level, and tomllib uses quadratic memory for such keys.
-    brackets = dots = 0
-    for token in _TOML_TOKEN.finditer(text):
-        if mark := token["mark"]:
-            brackets += _STEPS.get(ord(mark), 0)
-            dots = dots + 1 if mark == "." else 0
-            if max(brackets, dots) > DEPTH_MAX:
-                line = text.count("\n", 0, token.start()) + 1
-                raise MalformedFile(path, line, str(NestedTooDeeply()))
+    if re.search(_LONG_TOML_KEY, text):
+        raise MalformedFile(path, None, str(NestedTooDeeply()))
     try:
-        values = tomllib.loads(text)
+        with reject_deep_nesting(path):
+            values = tomllib.loads(text)
     except tomllib.TOMLDecodeError:
         raise
     except ValueError as error:  # from int()
@@ -154,8 +143,8 @@ def _check_value(value: Any, path: object, line: int | None) -> None:
 
 
 @contextlib.contextmanager
-def reject_deep_nesting(path: str | os.PathLike[str]) -> Iterator[None]:
-    """Convert RecursionError to MalformedFile, for readers that cannot measure depth first."""
+def reject_deep_nesting(path: object) -> Iterator[None]:
+    """Convert a RecursionError in the reading or checking of a file to MalformedFile."""
     try:
         yield
     except RecursionError:
