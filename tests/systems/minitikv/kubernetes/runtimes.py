@@ -59,7 +59,7 @@ class Processes:
 
     def start(self, pod: dict) -> _Process:
         name, command = pod["metadata"]["name"], pod["spec"]["containers"][0]["command"]
-        if "splitbrain.kubernetes" in command:
+        if "splitbrain.systems.minitikv.kubernetes" in command:
             config = self._plane.kubeconfig(name, _account_token(self._plane, pod))
             arguments, ip = ["-c", _FAST_OPERATOR, *command[3:]], "127.0.0.1"
             environment = {"KUBECONFIG": str(config)}

@@ -17,7 +17,7 @@ from splitbrain.systems.minitikv.kubernetes.resource import (
 )
 
 NAME = "minitikv-operator"
-MODULE = "splitbrain.kubernetes"
+MODULE = "splitbrain.systems.minitikv.kubernetes"
 """The module that starts the operator. This name works in images of every splitbrain version."""
 
 
