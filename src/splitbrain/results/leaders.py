@@ -89,7 +89,7 @@ def with_leaders(
         if not clauses:
             clauses.append("the leader was unknown")
         clause = f" when {' and '.join(clauses)}" if hit else ""
-        fields = asdict(band) | {"own_wording": band.wording}
+        fields: dict[str, Any] = asdict(band) | {"own_wording": band.wording}
         described.append(
             _WithLeaders(**fields, names=(*leaders, *services.values()), clause=clause)
         )

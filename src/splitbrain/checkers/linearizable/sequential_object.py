@@ -261,7 +261,7 @@ class PlainMap(dict[Any, Any]):
         return self[self._keys_by_text[_key_text(key)]]
 
     def get(self, key: Any, default: Any = None) -> Any:
-        return self[key] if key in self else default  # noqa: SIM401 (this is get)
+        return self[key] if key in self else default
 
     def __reduce__(self) -> tuple[Any, ...]:
         return dict, (dict(self),)  # callers copy a map in order to change it

@@ -335,7 +335,7 @@ def validated(command: Command) -> Command:
         )
     if depth_of(command) > _DEPTH_MAX:
         raise Unsupported(f"a command with more than {_DEPTH_MAX} levels of nesting")
-    command = plain(command)
+    command = dict(plain(command))
     fields = {**_COMMON, **_COMMANDS[name]}
     if "startTransaction" in command:
         fields["readConcern"] = _TRANSACTION_LEVELS

@@ -373,7 +373,7 @@ def _connect(login: Login) -> tuple[paramiko.SSHClient, _Proxy | None]:
             login.host,
             port=login.port,
             username=login.user,
-            key_filename=list(login.keys) or None,  # type: ignore[arg-type]  # or a list
+            key_filename=list(login.keys) or None,
             look_for_keys=not login.keys,
             timeout=_TIMEOUT_S,
             banner_timeout=_TIMEOUT_S,

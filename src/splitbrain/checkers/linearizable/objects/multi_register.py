@@ -121,7 +121,7 @@ class MultiRegister(BundledObject):
                 'a txn must be a list of ["r", register, value] and ["w", register, value], '
                 f"not {op.value!r}",
             )
-        return tuple((_KINDS[kind], *rest) for kind, *rest in self.as_value(op.value))
+        return tuple((_KINDS[kind], key, value) for kind, key, value in self.as_value(op.value))
 
 
 def _is_bare(completion: Op) -> bool:

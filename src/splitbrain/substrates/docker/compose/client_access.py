@@ -187,7 +187,8 @@ def _confined(
 def _can_confine() -> bool:
     """Try to lead a connection from port 0, at which nothing can listen, to a socket of our own."""
     with socket.create_server(("127.0.0.1", 0)) as server:
-        published = [("", 0, *server.getsockname())]
+        host, port = server.getsockname()
+        published = [("", 0, host, port)]
         argv = _confined((sys.executable, "-ISc", _PROBE), published=published, log=os.devnull)
         try:
             subprocess.run(
