@@ -16,6 +16,8 @@ from splitbrain.contracts.substrate_traits import Traits, traits_of
 
 FORMAT = 1
 """The version of the run directory layout. Readers reject newer versions with NewerStore."""
+SIMULATOR_VERSION = 5
+"""Recorded with each simulation. Increase it if a seed no longer produces the same history."""
 
 Scalar = str | int | float | bool
 

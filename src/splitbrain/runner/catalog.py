@@ -177,8 +177,9 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
         {'tries': 2, 'keys': 3}
 
         Raises:
-            RequestError: an option is given under both of its names.
+            RequestError: an option is given under both of its names, or ``sim-version`` is outdated.
         """
+        options = _without_simulator_version(options)
         for name in options:
             if (key := self.option_key(name)) != name and key in options:
                 relation = "the same as" if "." in name else "an older name for"
@@ -187,6 +188,20 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
                     f"remove '{key}'"
                 )
         return {self.option_key(name): value for name, value in options.items()}
+
+
+def _without_simulator_version(options: Mapping[str, T]) -> dict[str, T]:
+    """Remove ``sim-version=5``, which the regression tests of earlier releases contain."""
+    remaining = dict(options)
+    version = remaining.pop("sim-version", 5)
+    if str(version) != "5":
+        raise RequestError(
+            f"option sim-version={version} is no longer supported, because there is only one "
+            "simulator. Remove the option, and confirm that the test still fails with its bug. If "
+            "your Python links SQLite statically, use the option sim-sqlite=false instead",
+            option="sim-version",
+        )
+    return remaining
 
 
 def builtin() -> Catalog:

@@ -39,7 +39,6 @@ from splitbrain.substrates.docker.options import (
     require_compose_files,
 )
 from splitbrain.substrates.kubernetes.options import KubernetesOptions
-from splitbrain.substrates.sim.python.options import LATEST_VERSION, PythonOptions
 from splitbrain.substrates.ssh.hosts import choose_hosts
 from splitbrain.systems.client_program.command import with_declared_operations
 
@@ -119,9 +118,6 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     )
     reject_foreign_options(given_options, system, catalog)
     spec = with_checks(spec, system)
-    # Except in a hunt, minitikv keeps the histories of its documented seeds.
-    if values["operations"] is None and spec.system != "minitikv":
-        spec = with_simulator_version(spec)
     if _names_random_faults(values["faults"], system, catalog):
         given_names = (*faults_of(values["nemesis"]), *faults_of(values["faults"]))
         values["nemesis"], values["faults"] = ",".join(given_names), None
@@ -206,14 +202,6 @@ def _with_system(
             spec, client_nodes_of(system, spec) if services_of(system, spec) else spec.nodes
         )
     return spec, system
-
-
-def with_simulator_version(spec: TestSpec) -> TestSpec:
-    """Make a new simulation use the latest rules, unless it names a version."""
-    latest = PythonOptions.named(sim_version=LATEST_VERSION)
-    if not spec.is_simulated:
-        return spec
-    return msgspec.structs.replace(spec, options={**latest, **spec.options})
 
 
 def _names_random_faults(source: Any, system: SystemUnderTest, catalog: Catalog) -> bool:

@@ -282,7 +282,7 @@ class Draws:
         if sizes := [size for size in self._values.burst_sizes if spec.nemesis or size > 1]:
             options |= RunOptions.named(burst_size=choices.choice("burst", sizes))
         if spec.nemesis:
-            options |= self._stall_option(spec, choices)
+            options |= self._stall_option(choices)
             options |= {**FAULT_OPTIONS, **self._fault_options(spec, system, choices)}
             options |= self._timeout_option(spec, system, choices)
         options = {**options, **spec.options}
@@ -293,10 +293,9 @@ class Draws:
             options = {name: value for name, value in options.items() if name not in unused}
         return replace(spec, options=options)
 
-    def _stall_option(self, spec: TestSpec, choices: SettingChoices) -> Mapping[str, Scalar]:
+    def _stall_option(self, choices: SettingChoices) -> Mapping[str, Scalar]:
         """Let most runs with faults skip the stalls of threads, which can double their cost."""
-        is_current = PythonOptions.of(spec.options).sim_version > 1
-        if is_current and choices.choice("spare threads", (True, True, False)):
+        if choices.choice("spare threads", (True, True, False)):
             return PythonOptions.named(sim_stalls="event-loop")
         return {}
 

@@ -44,6 +44,7 @@ from splitbrain.results.hunt_page import (
 )
 from splitbrain.results.hunts import FailedRun, Finding, PlaceCoverage
 from splitbrain.results.json_encoding import encode_json
+from splitbrain.results.legacy.hunts import upgrade_specs
 from splitbrain.results.provenance import current_build
 from splitbrain.results.runs import locked, write_bytes
 from splitbrain.results.verdict_layout import Entry
@@ -90,7 +91,9 @@ class Records:
                     f"{format_}; this version reads up to {FORMAT}). Upgrade splitbrain, or "
                     "use a different --directory"
                 )
-            total = msgspec.convert({**raw, "findings": {}}, HuntTotals, str_keys=True)
+            total = msgspec.convert(
+                upgrade_specs({**raw, "findings": {}}), HuntTotals, str_keys=True
+            )
             findings = by_key(decode_findings(data, self.directory))
         except msgspec.MsgspecError as error:
             problem = (
