@@ -43,7 +43,7 @@ from splitbrain.history.op import Op, masked_op
 from splitbrain.masking import add_public_names, mask
 from splitbrain.results.json_encoding import encode_json
 from splitbrain.results.legacy import read_result
-from splitbrain.results.legacy.specs import simulator_of, upgrade_spec
+from splitbrain.results.legacy.specs import CURRENT_NAMES, simulator_of, upgrade_spec
 from splitbrain.results.provenance import Build, current_build
 from splitbrain.results.stored_result import StoredResult, with_fields
 from splitbrain.results.upgrades import server_of
@@ -215,7 +215,9 @@ def write_spec(directory: Path, spec: TestSpec) -> None:
     )
     fields = msgspec.json.decode(msgspec.json.encode(spec), type=dict[str, msgspec.Raw])
     simulator = {"simulator": SIMULATOR_VERSION} if spec.is_simulated else {}
-    content = msgspec.json.encode({**fields, **simulator, "recorded_by": current_build()})
+    content = msgspec.json.encode(
+        {**fields, **simulator, CURRENT_NAMES: True, "recorded_by": current_build()}
+    )
     write_bytes(directory / "spec.json", msgspec.json.format(content))
 
 

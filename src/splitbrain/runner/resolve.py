@@ -58,6 +58,7 @@ from splitbrain.nemesis.faults import ALL
 from splitbrain.nemesis.faults.clock import beyond_size
 from splitbrain.nemesis.packages import fault_packages
 from splitbrain.nemesis.triggers.events import DISK_CALL
+from splitbrain.results.legacy.specs import RENAMED_OPTIONS
 from splitbrain.results.runs import keep_names
 from splitbrain.runner import clients
 from splitbrain.runner import faults as requirements
@@ -298,15 +299,22 @@ def check_options(spec: TestSpec, catalog: Catalog) -> None:
     """Reject unknown options, invalid values, and simulation-only options on other substrates."""
     for name, value in spec.options.items():
         if name not in catalog.options:
-            known = [*map(catalog.option_name, catalog.options)]
-            if qualified := [each for each in known if each.partition(".")[2] == name]:
+            if qualified := [
+                each for each in catalog.options if each.partition(".")[2] == name
+            ]:
                 raise RequestError(
                     f"unknown option {name!r}; did you mean {' or '.join(qualified)}?"
                 )
-            raise UnknownName("option", name, known, loaded=spec.load)
-        catalog.options[name].check(catalog.option_name(name), value)
+            raise UnknownName(
+                "option",
+                name,
+                catalog.options,
+                loaded=spec.load,
+                suggestion=RENAMED_OPTIONS.get(name, ""),
+            )
+        catalog.options[name].check(name, value)
     clocks_ahead_ms(spec)
-    sim_only = sorted(SimOptions.declarations().keys() & spec.builtin_options.keys())
+    sim_only = sorted(SimOptions.declarations().keys() & spec.options.keys())
     if sim_only and not spec.is_simulated:
         raise Unsupported(
             f"option {sim_only[0]} configures simulated links or clocks, so it is not "
@@ -341,7 +349,7 @@ def _reject_misplaced_options(spec: TestSpec) -> None:
             "option election-seconds requires --endpoints, --compose or --container; remove the option",
             option="election-seconds",
         )
-    for name in spec.builtin_options:
+    for name in spec.options:
         owner = substrate_of_option(name)
         if owner not in (None, spec.substrate) and name in builtin().options:
             raise RequestError(f"option {name} requires --on {owner}", option=name)

@@ -155,7 +155,7 @@ def reject_conflicts(spec: TestSpec) -> None:
         "option quiet": RotationOptions.of(spec).quiet,
         "option shapes": PartitionOptions.of(spec).shapes,
         "option at": TriggerOptions.of(spec).at,
-        "option trigger-points": TriggerOptions.of(spec).moments,
+        "option trigger-points": TriggerOptions.of(spec).trigger_points,
     }
     for name, is_set in conflicts.items():
         if is_set:

@@ -14,7 +14,7 @@ from splitbrain.contracts.capabilities import client_nodes_of, takes_endpoints
 from splitbrain.contracts.durations import duration_as_number, unit_of_option
 from splitbrain.contracts.endpoint_hosts import addresses_in
 from splitbrain.contracts.instrumented import instruments_of
-from splitbrain.contracts.option import INTERNAL_NAMES, split_list, standard_options
+from splitbrain.contracts.option import INTERNAL_NAMES, split_list
 from splitbrain.contracts.services import Composite, services_of
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.contracts.shared_options import RunOptions
@@ -221,7 +221,7 @@ def _with_faults(
     """Apply ``--nemesis`` and ``--sequence``."""
     if not values["sequences"]:
         for name in SequenceOptions.declarations():
-            if name in spec.builtin_options:
+            if name in spec.options:
                 raise RequestError(
                     f"option {name} requires --sequence; remove the option", option=name
                 )
@@ -531,7 +531,7 @@ def _option_flags(spec: TestSpec, system: SystemUnderTest) -> list[str]:
     """Return the flags for the options that differ from their defaults."""
     default_options = with_checks(msgspec.structs.replace(spec, options={}), system).options
     parts = []
-    for name, value in sorted(standard_options(spec).items()):
+    for name, value in sorted(spec.options.items()):
         if name in INTERNAL_NAMES and not _affects_the_run(name, value):
             continue
         if name not in default_options or default_options[name] != value:

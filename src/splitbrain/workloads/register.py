@@ -88,7 +88,7 @@ def register(spec: TestSpec) -> Workload:
         methods=("get", "put"),
     )
     default = spec.level if spec.level in ("eventual", READ_AFTER_WRITE) else "linearizable"
-    promise = RegisterOptions.given(spec).promise or default
+    promise = RegisterOptions.given(spec).guarantee or default
     witness = write_and_read("write", _WITNESS_VALUE, _WITNESS_VALUE)
     if promise == READ_AFTER_WRITE:
         workload = msgspec.structs.replace(

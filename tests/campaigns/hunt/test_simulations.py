@@ -81,7 +81,7 @@ def test_a_hunt_from_outside_uses_nothing_internal():
         assert test.workload.checkers.keys().isdisjoint(
             {"replicas", "timestamps", "invariants"}
         )
-        assert spec.options.keys().isdisjoint({"at", "moments"})
+        assert spec.options.keys().isdisjoint({"at", "trigger-points"})
         assert {"failpoint", "client-pause", "client-drop"}.isdisjoint(spec.nemesis)
 
 

@@ -285,7 +285,6 @@ def with_test(
         system,
         kind,
         str(finished),
-        catalog=catalog,
         rate=rate,
         is_invalid=finished.invalid,
         identity=identity,

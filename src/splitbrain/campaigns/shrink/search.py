@@ -62,14 +62,14 @@ _BRIEF_FRACTION = 0.15
 """The fraction of the time limit that ``run_briefly`` allows a step."""
 _DEFAULT = TestSpec(workload="")
 _KEPT_OPTIONS = (
-    *RunOptions.named(check=None, answered_share=None),
+    *RunOptions.named(check=None, min_response_fraction=None),
     *OutsideOptions.named(outside=None),
     *PythonOptions.named(sim_sqlite=None, sim_preload=None, sim_stalls=None),
 )
 """Options that are never removed.
 
-Without ``check``, the anomaly might go undetected. Without ``answered_share``, the test might have
-no verdict once the bug is fixed.
+Without ``check``, the anomaly might go undetected. Without ``min_response_fraction``, the test
+might have no verdict once the bug is fixed.
 """
 _RETRY_S = 3.0
 """How long to try other seeds after a change that affects every message."""

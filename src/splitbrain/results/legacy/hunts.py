@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from splitbrain.results.findings.confidence import Counts
 from splitbrain.results.hunts import Finding
-from splitbrain.results.legacy.specs import upgrade_spec
+from splitbrain.results.legacy.specs import CURRENT_NAMES, upgrade_spec
 
 
 class _StoredRate(msgspec.Struct):
@@ -25,7 +25,7 @@ def upgrade_specs(value: Any) -> Any:
     """Upgrade every spec in the decoded file: those of findings, tallies and code coverage."""
     if isinstance(value, list):
         return [*map(upgrade_specs, value)]
-    if not isinstance(value, dict):
+    if not isinstance(value, dict) or value.get(CURRENT_NAMES):
         return value
     if isinstance(value.get("workload"), str) and "options" in value:
         return upgrade_spec(value)

@@ -44,7 +44,7 @@ def is_linearizable(spec: TestSpec) -> bool:
     Raises:
         Unsupported: the guarantee is weaker than both.
     """
-    guarantee = ConsistencyOptions.given(spec).promise or spec.level
+    guarantee = ConsistencyOptions.given(spec).guarantee or spec.level
     if guarantee in ("bounded-staleness", "eventual"):
         raise Unsupported.about(
             f"the {spec.workload} workload",

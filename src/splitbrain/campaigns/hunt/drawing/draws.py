@@ -255,7 +255,7 @@ class Draws:
     ) -> TestSpec | None:
         """Return a crash loop, or None if the fault model or the user's settings rule it out."""
         options = {
-            **TriggerOptions.named(at=trigger, moments=_CRASH_LOOP_SHARE),
+            **TriggerOptions.named(at=trigger, trigger_points=_CRASH_LOOP_SHARE),
             **RotationOptions.named(rotation="storm"),
         }
         is_free = self._scope.given.keys().isdisjoint(options)
@@ -325,7 +325,7 @@ class Draws:
         elif event and not is_chained and _can_await(event, spec, system):
             options |= TriggerOptions.named(at=event)
             if share := choices.choice("moments", values.waiting_shares):
-                options |= TriggerOptions.named(moments=share)
+                options |= TriggerOptions.named(trigger_points=share)
         return {**options, **RotationOptions.named(rotation=rotation)}
 
     def _timeout_option(
