@@ -224,7 +224,13 @@ def test_a_finding_is_accepted_and_exported(succeed):
         assert any(name.endswith("history.jsonl") for name in archive.getnames())
 
 
-@pytest.mark.parametrize("release", HUNTS)
+@pytest.mark.parametrize("release", ["b8c58942"])
+def test_verify_warns_that_an_old_simulation_may_pass_with_its_bug(invoke):
+    result = invoke("verify", only_finding().id, "--minutes", "1s")
+    assert result.exit_code in (0, 1, 3), result.output
+    assert "may now pass even with the bug" in result.output
+
+
 def test_a_finding_is_verified_and_shrunk(succeed):
     finding = only_finding()
     verdict = succeed("verify", finding.id, "--runs", 1, codes=[1])

@@ -236,6 +236,11 @@ def _run_plan(
             display.note(
                 f"using the copy that was packed with the run, {plugin}; --load selects yours"
             )
+    if subject.run.has_older_simulator:
+        display.note(
+            "an older version of the simulator recorded this run, so the test may now pass even "
+            "with the bug. Confirm that it fails before your fix, or hunt again"
+        )
     path, record, original = _chosen_test(path, subject.record, request.uses_shrunk, display)
     stored = read_spec(path / "spec.json")
     same_tests = []
