@@ -102,7 +102,7 @@ def test_a_linearizable_cluster_satisfies_weaker_guarantees(trial: Trial) -> Non
 @pytest.mark.deep_except("local-leader-read-*")
 @pytest.mark.parametrize(
     ("bug", "seed", "stale_s"),
-    [("local-leader-read", 2, (0.05, 2.0)), ("ack-on-append", 1, (0.5, 60))],
+    [("local-leader-read", 6, (0.05, 2.0)), ("ack-on-append", 1, (0.5, 60))],
 )
 @pytest.mark.usefixtures("without_node_invariants")
 def test_stale_reads_are_checked_against_the_bound(
