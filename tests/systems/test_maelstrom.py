@@ -55,7 +55,7 @@ for line in sys.stdin:
 """
 """A node that forwards all requests to the service named by its first argument."""
 
-CHATTER = "print('Listening'); input()"
+CHATTER = "print('Listening'); input(); input()"
 
 LINKS_OF_N1 = [["n1", "n2"], ["n2", "n1"], ["n1", "n3"], ["n3", "n1"]]
 ISOLATE_N1 = tuple(
