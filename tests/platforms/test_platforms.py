@@ -52,7 +52,6 @@ ALSO_ON_MACOS = {
     "new system": "mystore --endpoints",
     "prune": "--keep-runs 1 --dry-run --results-dir {run}/../..",
     "edge": "--pd 127.0.0.1:1 --dir edge --port 0",
-    "kubernetes": "--image minitikv",
     "operator": "--image minitikv",
     "selftest": "ack-on-append --no-shrink --seed 1",
 }

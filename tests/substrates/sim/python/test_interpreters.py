@@ -35,7 +35,9 @@ def unsupported_python(request, monkeypatch):
 
 def test_unsupported_python_is_an_error_that_pytest_does_not_skip(unsupported_python):
     with pytest.raises(CannotError, match=unsupported_python) as caught:
-        sb.run("register", system="replicated-register", load=[EXAMPLE], on="sim", store=None)
+        sb.run(
+            "register", system="replicated-register", load=[EXAMPLE], on="sim", results_dir=None
+        )
     assert not isinstance(caught.value, Unsupported)
 
 

@@ -274,9 +274,7 @@ def test_invalid_resources_are_rejected(spec: dict, message: str) -> None:
 def test_manifests_need_a_valid_image_and_namespace(
     image: str, namespace: str, is_valid: bool
 ) -> None:
-    result = CliRunner().invoke(
-        main, ["kubernetes", "--image", image, "--namespace", namespace]
-    )
+    result = CliRunner().invoke(main, ["operator", "--image", image, "--namespace", namespace])
     assert result.exit_code == (0 if is_valid else 2), result.output
 
 
