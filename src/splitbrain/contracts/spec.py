@@ -174,7 +174,3 @@ class TestSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """The faults between clients and servers, which need no control of a server."""
         names = ("lost-reply", "late-request", "client-pause")
         return [name for name in self.fault_names if name in names]
-
-    @property
-    def builtin_options(self) -> Mapping[str, Scalar]:
-        return self.options
