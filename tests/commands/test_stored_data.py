@@ -225,10 +225,9 @@ def test_a_finding_is_accepted_and_exported(succeed):
 
 
 @pytest.mark.parametrize("release", ["b8c58942"])
-def test_verify_warns_that_an_old_simulation_may_pass_with_its_bug(invoke):
-    result = invoke("verify", only_finding().id, "--minutes", "1s")
-    assert result.exit_code in (0, 1, 3), result.output
-    assert "may now pass even with the bug" in result.output
+def test_the_finding_of_an_older_simulator_is_never_gone(succeed):
+    output = succeed("verify", only_finding().id, "--confidence", 0.6, codes=[3])
+    assert "only an older simulator has shown it to fail" in output
 
 
 def test_a_finding_is_verified_and_shrunk(succeed):
