@@ -105,7 +105,7 @@ def install(
     plane.call(
         "POST", "/api/v1/namespaces", {"metadata": {"name": namespace, "labels": labels}}
     )
-    arguments = ["kubernetes", "--image", image, "--namespace", namespace]
+    arguments = ["operator", "--image", image, "--namespace", namespace]
     manifests = CliRunner().invoke(main, arguments, catch_exceptions=False).output
     installation = Installation(plane, namespace, runtime)
     installation.kubectl("apply", "-f", "-", stdin=manifests)
