@@ -55,12 +55,12 @@ class Operation(NamedTuple):
 
 
 def run(workload: str, port: int, options: dict[str, int], **settings: Any) -> Any:
-    """Run without witness keys, whose commands are not in the history."""
+    """Run without witness keys, whose commands are not in the history. The server is our own."""
     return splitbrain.run(
         workload,
         system="redis",
         endpoints=f"redis://{HOST}:{port}",
-        options={"check-durability": False, **options},
+        options={"check-durability": False, "allow-side-effects": True, **options},
         **settings,
     )
 
