@@ -79,7 +79,7 @@ jobs:
         env:
           SHARD: ${{ matrix.shard }}
           ROTATION: ${{ inputs.rotation }}
-        # The image is Debian 12, with a newer Python for .ci/elsewhere.  Docker's storage needs a volume,
+        # The image is Debian 12, with Python 3.13 for `.ci/elsewhere deep`.  Docker's storage needs a volume,
         # because overlay file systems cannot be nested.
         run: |
           docker run --rm --init --privileged --shm-size 2g --env ROTATION \
