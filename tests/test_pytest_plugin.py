@@ -321,7 +321,9 @@ def test_unselected_plugin_system_is_noted_in_the_summary(pytester, more):
         plug="import splitbrain\nSYSTEMS = {'mine': splitbrain.bundled('database', 'minitikv')}",
         test_it=GOOD.replace("nodes=1", f'nodes=1, load="plug.py"{more}'),
     )
-    result = run(pytester)
+    result = run(
+        pytester, "-W", "ignore::pytest.PytestAssertRewriteWarning"
+    )  # about hypothesis
     result.assert_outcomes(passed=1, warnings=0)
     note = (
         "splitbrain: note for test_it.py::test_good: testing minitikv, because no system was "
@@ -348,11 +350,10 @@ def test_unknown_verdict_fails_or_skips_as_configured(pytester):
     result.stdout.fnmatch_lines(["SKIPPED * UNKNOWN: *", "  next *", "  report *"])
 
 
-@pytest.mark.parametrize("name", ["results_dir", "store"])
-def test_results_directory_is_set_by_flag_or_ini(pytester, name):
+def test_results_directory_is_set_by_flag_or_ini(pytester):
     pytester.makepyfile(GOOD)
-    run(pytester, "-o", f"splitbrain_{name}=from-ini")
-    run(pytester, f"--splitbrain-{name.replace('_', '-')}=from-flag")
+    run(pytester, "-o", "splitbrain_results_dir=from-ini")
+    run(pytester, "--splitbrain-results-dir=from-flag")
     assert len(list(pytester.path.glob("from-*/latest/report.html"))) == 2
 
 

@@ -52,7 +52,9 @@ def release() -> str:
 @pytest.fixture(autouse=True)
 def _project(release, tmp_path, monkeypatch) -> None:
     archive = Path(__file__).with_name("releases") / f"{release}.tar.xz"
-    subprocess.run(["tar", "-xJf", archive, "-C", tmp_path], check=True)
+    with tarfile.open(archive) as files:
+        files.extraction_filter = getattr(tarfile, "tar_filter", None)  # since Python 3.11.4
+        files.extractall(tmp_path)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
 
