@@ -85,7 +85,7 @@ def test_an_invariant_violation_does_not_hide_anomalies_in_stored_records():
 def test_bugs_are_detected_before_clients_observe_them(bug, workload, kind):
     """These bugs violate an invariant even in runs without faults."""
     spec = TestSpec(
-        workload=workload, substrate="sim", nodes=("n1", "n2", "n3"), time_limit_s=3.0, seed=1,
+        workload=workload, substrate="sim", nodes=("n1", "n2", "n3"), time_limit_s=3.0, seed=2,
         options={"split-keys": 4, "sim-jitter-ms": 20} if workload == "bank" else {},
         concurrency=5, rate_hz=50, bugs=(bug,),
     )  # fmt: skip
@@ -262,7 +262,7 @@ def test_recreating_a_removed_member_is_reported(monkeypatch):
     spec = TestSpec(
         workload="register", substrate="sim", nodes=("n1", "n2", "n3", "n4"), time_limit_s=10.0,
         nemesis=("change-members", "partition", "power", "client-net"), nemesis_interval_s=1.0,
-        seed=2, rate_hz=20,
+        seed=5, rate_hz=20,
         options={
             "required-faults": "none", "rotation": "storm", "sim-reordering": 0.2,
             "sim-duplicates": 0.5,

@@ -120,7 +120,7 @@ def test_drill_fails_if_an_expected_bug_is_not_found(
     assert "expected invalid, got VALID: " in result.stdout
     assert "repeat  splitbrain run register --on sim" in result.stdout
     assert "drill ci: 1 failed in " in result.stdout
-    assert '2 = { verdict = "valid"' in (tmp_path / "seeds.toml").read_text()
+    assert '2 = {verdict = "valid"' in (tmp_path / "seeds.toml").read_text()
     with zipfile.ZipFile(tmp_path / "failed.zip") as archive:
         names = {name.rsplit("/", 1)[-1] for name in archive.namelist()}
     assert {"report.html", "history.jsonl", "spec.json", "result.json", "n1.log"} <= names
