@@ -378,7 +378,7 @@ def test_a_changed_system_file_takes_effect_in_any_directory(invoke, real_findin
         result = invoke("run", real_finding, *flags, "--dry-run", "--json")
         output = json.loads(result.stdout)
         stored_options = output.get("spec", output)["options"]
-        return [stored_options.get(name) for name in ("keys", "attempts", "op-timeout")]
+        return [stored_options.get(name) for name in ("keys", "tries", "op-timeout")]
 
     assert options() == [1, 1, 6]
     write_system(Path("old"), "strings", "keys = 2\nop-timeout = '7s'")

@@ -157,7 +157,9 @@ def list_options(*arguments: str) -> dict[str, dict[str, Any]]:
 
 def test_the_listing_has_every_option_under_its_owner() -> None:
     rows = list_options()
-    assert list(rows) == sorted(builtin().options.keys() - INTERNAL_NAMES)
+    assert list(rows) == sorted(
+        map(builtin().option_name, builtin().options.keys() - INTERNAL_NAMES)
+    )
     assert rows["min-response-fraction"].items() >= {
         "owner": "run", "type": "number", "minimum": 0, "maximum": 1, "default": 0.9
     }.items()  # fmt: skip

@@ -143,7 +143,7 @@ class Cache(sb.SystemUnderTest):
     [
         (Cache, "cache.size", "cache.size"),
         (lambda: Cache(), "cache.size", "cache.size"),
-        (Cache, "attempts", "attempts"),
+        (Cache, "attempts", "tries"),
         ("redis", "redis.failover-after-s", "failover-after-s"),
     ],
 )

@@ -110,7 +110,7 @@ def test_registers_skip_their_witness_key_and_read_all_other_keys(
     monkeypatch.setattr(witness_keys, "_OWN_KEYS_MAX", WITNESS_KEY)
     if script and workload == "kv":
         script = [(1, 0, "write", 6, "w1"), script[1]]
-    options = {"ops-per-key-min": 3, "ops-per-key-max": 3}
+    options = {"ops-per-key-min": 3, "ops-per-key-max": 3, "sim-version": 3}
     finished = run(workload=workload, options=options, operations=script, time_limit=4)
     assert (finished.kinds, stats(finished)["found"]) == (set(), 1)
     keys = {op.key for op in finished.history if op.f == "read"}
@@ -148,10 +148,13 @@ def test_every_lost_key_is_counted():
     assert [(kind.id, kind.count) for kind in kinds_of(finished.result)] == [("lost-write", 3)]
 
 
-def test_a_key_that_a_repeated_read_returns_is_not_lost():
+@pytest.mark.parametrize(
+    ("options", "kind"), [({}, "stale-read"), ({"sim-version": 3}, "lost-witness")]
+)
+def test_a_key_that_a_repeated_read_returns_is_not_lost(options, kind):
     answers = iter([True, True])
-    finished = run(hiding(lambda node, now: next(answers, False)))
-    assert (finished.verdict, finished.kinds) == ("invalid", {"stale-read"})
+    finished = run(hiding(lambda node, now: next(answers, False)), options=options)
+    assert (finished.verdict, finished.kinds) == ("invalid", {kind})
     assert any(map(records_lost_witness, finished.history))
 
 
@@ -321,6 +324,7 @@ def test_the_check_of_a_history_file_reports_a_lost_key():
         (EVENTUAL | {"catch-up-seconds": 100}, "valid"),
         (EVENTUAL | {"converge-seconds": 100}, "valid"),
         (EVENTUAL, "invalid"),
+        ({"guarantee": "bounded-staleness", "sim-version": 2}, "invalid"),
     ],
 )
 def test_replicas_may_converge_as_slowly_as_the_options_allow(options, verdict):
@@ -362,8 +366,9 @@ def test_a_test_with_fixed_keys_uses_no_others_unless_it_allows_them():
     assert stats(run(options=fixed | {"check-durability": True}))["found"] == 1
 
 
-def test_volatile_systems_have_none():
-    assert stats(run(options={"check-durability": False})) is None
+@pytest.mark.parametrize("options", [{"sim-version": 2}, {"check-durability": False}])
+def test_older_simulations_and_volatile_systems_have_none(options):
+    assert stats(run(options=options)) is None
 
 
 def test_simulated_minitikv_detects_a_total_loss_without_them(monkeypatch):
@@ -414,8 +419,11 @@ def test_a_drain_that_repeats_or_drops_its_response_is_not_a_loss(outcome, verdi
     assert run(Unreliable, "queue").verdict == verdict
 
 
-@pytest.mark.parametrize(("takes_effect", "verdict"), [(False, "valid"), (True, "unknown")])
-def test_a_drain_with_an_unknown_outcome_is_retried(takes_effect, verdict):
+@pytest.mark.parametrize(
+    ("takes_effect", "version", "verdict"),
+    [(False, 4, "valid"), (True, 4, "unknown"), (False, 3, "unknown")],
+)
+def test_a_drain_with_an_unknown_outcome_is_retried(takes_effect, version, verdict):
     class Electing(Session):
         async def drain(self, queue):
             is_witness = int(queue.partition("-")[2]) >= FIRST_KEY
@@ -425,7 +433,7 @@ def test_a_drain_with_an_unknown_outcome_is_retried(takes_effect, verdict):
                 raise Undetermined("timeout")
             return await super().drain(queue)
 
-    finished = run(Electing, "queue")
+    finished = run(Electing, "queue", options={"sim-version": version})
     assert finished.verdict == verdict, str(finished)
 
 
@@ -445,6 +453,7 @@ def test_kafka_reads_each_node_until_it_returns_the_last_offset(until_s, verdict
 
 @pytest.mark.parametrize("option", [{"txn-mode": "pessimistic"}, {"requests": "varied"}])
 def test_witness_transactions_do_not_make_minitikv_invalid(option):
+    options = {"sim-version": "5", **option}
     settings = {"workload": "monotonic", "on": "sim", "nodes": 1, "time_limit": 1, "seed": 1}
-    spec = make_spec({**settings, "rate": 20, "options": option}, catalogs.builtin())
+    spec = make_spec({**settings, "rate": 20, "options": options}, catalogs.builtin())
     assert run_in_memory(spec, catalogs.builtin()).result.verdict == "valid"

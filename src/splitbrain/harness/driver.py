@@ -952,7 +952,8 @@ class _Driver:
             ) from exc
         if op.process >= 0:
             self._op_counts[op.type] += 1
-            self._writes.observe(op)
+            if self.setup.awaits_writes:
+                self._writes.observe(op)
             if self._director is not None:
                 self._gate.observe(op)
         elif self.setup.test.ends_at_crash:

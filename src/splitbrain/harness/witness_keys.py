@@ -289,6 +289,8 @@ class WitnessKeys:
                 else:
                     witness.error = _error_of(completion)
                 if plan.reads_consume and completion.type == "info":
+                    if not plan.repeats_reads:
+                        return
                     may_be_consumed = True
                 if record.is_lost(witness):
                     return
@@ -305,7 +307,7 @@ class WitnessKeys:
         workers: Sequence[int],
     ) -> None:
         """Read each missing key again on the node that missed it, in case that read was stale."""
-        if plan.catch_up_s is not None:
+        if not plan.repeats_reads or plan.catch_up_s is not None:
             return  # if replicas may lag, the search has already repeated the reads
         workers_by_node = {self._nodes[worker]: worker for worker in workers}
         for pause_s in _REPEAT_PAUSES_S:

@@ -94,6 +94,7 @@ def kafka(spec: TestSpec) -> Workload:
             accesses=_accesses,
             catch_up_s=DurabilityOptions.of(spec).catch_up_seconds,
             has_stale_reads=False,  # a lagging node returns fewer messages, but skips none
+            sim_version=3,
         ),
     )
 

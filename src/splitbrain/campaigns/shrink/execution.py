@@ -75,7 +75,6 @@ def shrink_spec(
     *,
     seconds: float,
     progress: Callable[[Shrunk], None] | None = None,
-    tries_other_seeds: bool = False,
 ) -> Shrunk:
     """Return the smallest simulated test found that still produces this kind of anomaly.
 
@@ -83,7 +82,6 @@ def shrink_spec(
         spec: the spec of a run that produced the anomaly.
         seconds: the CPU time limit. When it is reached, the smallest test so far is returned.
         progress: called after each attempt with the smallest test so far.
-        tries_other_seeds: whether to search for a failing seed if the spec's own seed passes.
 
     Raises:
         CannotError: the original spec does not reproduce the anomaly.
@@ -97,8 +95,7 @@ def shrink_spec(
             raise RequestError("the smaller test exceeds what the system promises to withstand")
         return run(candidate, catalog, store=None)
 
-    search = Search(kind, run_test, seconds, progress)
-    return search.shrink(spec, tries_other_seeds=tries_other_seeds)
+    return Search(kind, run_test, seconds, progress).shrink(spec)
 
 
 def write_small_run(
@@ -285,6 +282,7 @@ def with_test(
         system,
         kind,
         str(finished),
+        catalog=catalog,
         rate=rate,
         is_invalid=finished.invalid,
         identity=identity,

@@ -70,14 +70,7 @@ def shrink_subject(
             )
         return small
     if first.invalid:
-        shrunk = shrink_spec(
-            first.spec,
-            kind,
-            catalog,
-            seconds=seconds,
-            progress=progress,
-            tries_other_seeds=subject.run.has_older_simulator,
-        )
+        shrunk = shrink_spec(first.spec, kind, catalog, seconds=seconds, progress=progress)
     else:  # a script does not wait for a stuck cluster
         investigation = Investigation(
             first,

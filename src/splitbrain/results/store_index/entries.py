@@ -14,6 +14,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from splitbrain.contracts.option import standard_options
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.nesting import decode_record
 from splitbrain.errors import MalformedFile, NewerStore
@@ -232,7 +233,7 @@ def _settings_text(spec: TestSpec) -> str:
     has_drawn_options = RotationOptions.of(spec).rotation is not None
     options = (
         f"{name}={value}"
-        for name, value in sorted(spec.options.items())
+        for name, value in sorted(standard_options(spec).items())
         if not has_drawn_options and name not in _ADDRESS_OPTIONS
     )
     parts = (

@@ -47,6 +47,7 @@ class ProgramDisk:
 
     Args:
         is_lossy: whether to track unsynced changes.
+        version: the option ``sim-version``.
 
     Attributes:
         outside: the files that the program writes elsewhere.
@@ -64,6 +65,7 @@ class ProgramDisk:
         *,
         sync_ns: int,
         is_lossy: bool,
+        version: int,
     ) -> None:
         self.path = directory / "data"
         self.path.mkdir()
@@ -71,6 +73,7 @@ class ProgramDisk:
         self.lost: LostData | None = None
         self.file_calls: set[str] = set()
         self.outside = OutsideFiles(directory)
+        self._version = version
         self._loop = loop
         self._random = random
         self._durations = random.stream("sync")
@@ -87,6 +90,7 @@ class ProgramDisk:
                 self.path,
                 directory / "durable",
                 lambda: loop.now_ns,
+                version,
                 self.outside.synced_sizes,
             )
 
@@ -250,9 +254,11 @@ class ProgramDisk:
         inode = shadow.inodes.get(handle)
         if inode is None:
             return self._sync_everything
-        if self._paths.get(handle):
-            shadow.prepare_sync(inode, self._paths[handle])
-        part = span and range(*span)
+        part = None
+        if self._version > 1:
+            if self._paths.get(handle):
+                shadow.prepare_sync(inode, self._paths[handle])
+            part = span and range(*span)
         was_dirty = inode.content.is_dirty
         has_failed = self.error == errno.EIO and inode.content.mark_clean(part)
         save = None
@@ -260,13 +266,16 @@ class ProgramDisk:
             save = shadow.disk.begin_sync(inode, data_only=is_data_only)
 
         def finish(end_ns: int) -> int:
-            if was_dirty:
+            path = self._paths.get(handle)
+            has_changed = bool(self._version == 1 and path and shadow.catch_up(inode, path))
+            if was_dirty or has_changed:
                 self._counts.syncs += 1
                 self._counts.sync_ns += end_ns - began_ns
-            if has_failed:
+            fails = has_changed and self.error == errno.EIO and inode.content.mark_clean()
+            if has_failed or fails:
                 return self._count_error(errno.EIO)
-            if save is None:
-                shadow.disk.sync(inode, data_only=is_data_only, span=part)
+            if save is None or has_changed:
+                shadow.disk.sync(inode, data_only=is_data_only, span=span and range(*span))
             else:
                 save()
             return 0
