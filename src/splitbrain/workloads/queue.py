@@ -135,7 +135,10 @@ class _Queue:
                 await read(self._txn, self._element_key(position), locking=self._locking)
             )
             await self._txn.delete(self._element_key(position))
-        await self._txn.put(f"{self._name}-head", tail)
+        if (
+            tail
+        ):  # the witness drains an unused queue, and its transactions are not in the history
+            await self._txn.put(f"{self._name}-head", tail)
         return elements
 
     async def _position(self, end: str) -> int:
