@@ -136,7 +136,8 @@ def test_faults_that_stored_histories_treat_as_one_shot_are_still_one_shot() -> 
 
 
 def test_postgres_run_does_not_import_minitikv_faults(tmp_path: Path) -> None:
-    (tmp_path / "hiccup.py").write_text(HICCUP)
+    """A plugin's options would be compared with those of every bundled module."""
+    (tmp_path / "hiccup.py").write_text(HICCUP + "del OPTIONS")
     program = """
 import contextlib, sys
 from splitbrain.cli import main
