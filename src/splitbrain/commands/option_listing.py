@@ -105,8 +105,10 @@ def entries(catalog: Catalog, system: str | None = None) -> list[Entry]:
     # A plugin's system inherits the options of the bundled system that it extends.
     factory = catalog.systems[system]
     names = {system}
-    for base in factory.__mro__ if isinstance(factory, type) else ():
-        names.update(systems_of[_package_of(base.__module__.removeprefix("splitbrain."))])
+    if isinstance(factory, type):
+        for base in factory.__mro__:
+            package = _package_of(base.__module__.removeprefix("splitbrain."))
+            names.update(systems_of[package])
     return [entry for entry in found if not entry.systems or names.intersection(entry.systems)]
 
 

@@ -11,7 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from splitbrain import TestSpec
 from splitbrain.substrates.sandbox.busy_lock import BusyLock
+from splitbrain.systems.mysql.oracle.launch import find_server
 from tests.campaigns.sweep.test_sweeps import run_tests
 
 pytestmark = pytest.mark.processes
@@ -45,7 +47,7 @@ SETUPS = {
 }
 SETUPS["oracle-mysql"] = SETUPS["mysql"]
 PROGRAMS = {
-    "oracle-mysql": "mysqld",
+    "oracle-mysql": "mariadb",  # the client of its setup
     "postgres": "psql",
     "mysql": "mariadbd",
     "redis": "redis-server",
@@ -61,6 +63,8 @@ def verdict_of(
     if system:
         if not shutil.which(PROGRAMS[system]):
             pytest.skip(f"{PROGRAMS[system]} is not installed")
+        if system == "oracle-mysql" and not find_server(TestSpec(workload="append")):
+            pytest.skip("install mysql-server from conda-forge")
         setup = setup or SETUPS.get(system, "")
         servers = f"{{'db': sb.Service({system!r}, nodes={nodes}, setup={setup!r})}}"
         urls = {"SERVER": "{db.primary}", "REPLICA": "{db.replica}"}

@@ -52,13 +52,19 @@ def with_contract(model: Any) -> Model:
             f"{describe_origin(model)} is not a model: it is missing "
             f"{', '.join(missing_methods)}. Derive it from splitbrain.SequentialObject"
         )
-    for base in custom_classes(type(model)) if isinstance(model, SequentialObject) else ():
-        if names := vars(base).keys() & {"as_value", "has_plain_values"}:
-            raise TypeError(
-                f"{describe_origin(model)} defines {min(names)}, which splitbrain uses to convert "
-                "the values of a history. Rename your attribute"
-            )
+    if isinstance(model, SequentialObject):
+        _reject_reserved_names(model)
     return model if type(model).__module__.startswith("splitbrain.") else _CheckedModel(model)
+
+
+def _reject_reserved_names(model: SequentialObject) -> None:
+    for base in custom_classes(type(model)):
+        for name in ("as_value", "has_plain_values"):
+            if name in vars(base):
+                raise TypeError(
+                    f"{describe_origin(model)} defines {name}, which splitbrain uses to convert "
+                    "the values of a history. Rename your attribute"
+                )
 
 
 @cache

@@ -169,8 +169,9 @@ class Project:
                 f"To include it, pass --compose {value}"
             )
         users: dict[str, dict[str, list[str]]] = {}
-        findings = {name: self._findings(self._entries[name]) for name in self.services}
-        for name, found in [(self.name, keys.findings(self._config, "")), *findings.items()]:
+        findings = [(self.name, keys.findings(self._config, ""))]
+        findings += [(name, self._findings(self._entries[name])) for name in self.services]
+        for name, found in findings:
             for key, rule, _ in found:
                 if text := rule.in_sweeps if is_sweep else rule.in_runs:
                     users.setdefault(text, {}).setdefault(key, []).append(name)
