@@ -338,8 +338,7 @@ def test_repeat_command_produces_the_same_spec(tmp_path: Path) -> None:
         for name in TestSpec.__struct_fields__
         if all(getattr(spec, name) == getattr(default_spec, name) for spec in specs)
     }
-    derived_fields = {"format", "vocabulary", "level", "timestamps", "shadowed_options"}
-    derived_fields |= {"file_options"}
+    derived_fields = {"format", "vocabulary", "level", "timestamps", "file_options"}
     assert untested_fields == derived_fields, "add a spec above that sets the new field"
     for spec in specs:
         (tmp_path / "spec.json").write_bytes(msgspec.json.encode(spec))

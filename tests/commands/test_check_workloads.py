@@ -271,14 +271,14 @@ def test_final_reads_can_be_marked_in_json(invoke: Invoke) -> None:
         assert invoke("check", "h.json", "--model", "g-counter").exit_code == 1
 
 
-@pytest.mark.deep_except("bank --bug*", "queue -o*", "txn-set-*", "versioned-*")
+@pytest.mark.deep_except("bank --bug*", "queue-*", "txn-set-*", "versioned-*")
 @pytest.mark.parametrize(
     ("workload", "model"),
     [
         ("bank", "bank --accounts 6 --total 120"),
         ("bank --bug no-conflict-check", "bank"),
         ("long-fork", "long-fork --group-size 4"),
-        ("queue -o sim-version=5", "total-queue --guarantee fifo"),  # with a witness queue
+        ("queue", "total-queue --guarantee fifo"),
         ("queue --bug no-conflict-check", "total-queue --guarantee fifo"),
         ("txn-set", "set-full --linearizable"),
         ("monotonic --bug no-conflict-check", "monotonic"),

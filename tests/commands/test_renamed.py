@@ -1,75 +1,54 @@
-"""Renamed options: both names work, and only the standard one is shown."""
+"""Renamed options: the old names are rejected, and stored specs are upgraded."""
 
 from __future__ import annotations
 
 import json
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
 import splitbrain
-from splitbrain.campaigns.drill.matrix import Catalogs, read_drill
-from splitbrain.campaigns.shrink.execution import with_test
-from splitbrain.contracts.option import STANDARD_NAMES
+from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals, Tally
+from splitbrain.campaigns.hunt.tracking.records import Records
+from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
-from splitbrain.runner.catalog import builtin, load
-
-SHORT = {"on": "sim", "nodes": 1, "time_limit": 1, "seed": 1}
-VALUES = {
-    "answered-share": 0.5,
-    "moments": 0.5,
-    "promise": "eventual",
-    "retry-tries": 2,
-    "tries": 2,
-}
+from splitbrain.results.legacy.specs import RENAMED_OPTIONS
+from splitbrain.results.runs import read_spec, write_spec
+from splitbrain.runner.catalog import builtin
 
 
-def stored_options(invoke, *args):
-    result = invoke("run", "append", "--on", "sim", "--check", "none", "--dry-run", *args)
-    assert result.exit_code == 0, result.output
-    options = json.loads(result.stdout)["options"]
-    del options["check"]
-    return options
+@pytest.mark.parametrize(("old", "new"), RENAMED_OPTIONS.items())
+def test_an_old_name_is_rejected(old, new, invoke, one_line):
+    assert new in builtin().options
+    assert f"did you mean {new}?" in one_line(invoke("run", "append", "-o", f"{old}=1"))
 
 
-@pytest.mark.parametrize(("key", "name"), STANDARD_NAMES.items())
-def test_option_is_stored_under_its_old_key(key, name, invoke, one_line):
-    old, new = (f"--option={each}={VALUES[key]}" for each in (key, name))
-    assert stored_options(invoke, old) == stored_options(invoke, new) == {key: VALUES[key]}
-    assert f"'{key}' is an older name for '{name}'" in one_line(
-        invoke("run", "append", old, new)
-    )
-    assert f"x for option {name}: " in one_line(invoke("run", "append", "-o", f"{key}=x"))
+@pytest.mark.parametrize(
+    ("fields", "options"),
+    [
+        ({}, {"attempts": 2, "port": 1}),
+        ({"load": ["mine.py"]}, {"attempts": 2, "port": 1}),
+        ({"load": ["mine.py"], "shadowed_options": ["port", "tries"]}, {"tries": 2}),
+        ({"load": ["mine.py"], "workload": "mine"}, {"tries": 2, "port": 1}),
+    ],
+)
+def test_a_stored_option_is_renamed_unless_a_plugin_owns_it(fields, options, tmp_path):
+    stored = {"tries": 2, "port": 1}
+    old = {"workload": "kv", "options": stored, "file_options": stored, **fields}
+    (tmp_path / "spec.json").write_text(json.dumps(old))
+    spec = read_spec(tmp_path / "spec.json")
+    assert spec.options == spec.file_options == options
+    records = Records(tmp_path)
+    records.file.write_text(json.dumps({"format": 1, "places": {"a": {"worlds": [old]}}}))
+    assert records.read().places["a"].configurations == (spec,)
 
 
-def test_option_listing_shows_only_standard_names(invoke):
-    names = {
-        row["name"] for row in json.loads(invoke("list", "options", "--json").stdout)["options"]
-    }
-    assert names >= set(STANDARD_NAMES.values())
-    assert names.isdisjoint(STANDARD_NAMES)
-
-
-@pytest.mark.parametrize("name", ["attempts", "tries"])
-def test_both_option_names_work_in_python_and_in_drills(name, tmp_path):
-    result = splitbrain.run("register", options={name: 2}, results_dir=None, **SHORT)
-    assert result.spec.options["tries"] == 2
-    assert " --option attempts=2 " in result.repeat_command
-    drill = tmp_path / "drill.toml"
-    drill.write_text(f'[[scenario]]\nname = "a"\nworkload = "register"\noptions.{name} = 2\n')
-    assert read_drill(drill, Catalogs()).scenarios[0].spec.options["tries"] == 2
-    for inherited in ("attempts", "tries"):
-        drill.write_text(
-            f"[defaults]\noptions.{inherited} = 5\n"
-            f'[[scenario]]\nname = "a"\nworkload = "register"\noptions.{name} = 2\n'
-        )
-        assert read_drill(drill, Catalogs()).scenarios[0].spec.options["tries"] == 2
-
-
-def test_hunt_accepts_a_standard_option_name(invoke, one_line):
-    result = invoke("hunt", "register", "-o", "attempts=0")
-    assert "invalid value 0 for option attempts" in one_line(result)
+def test_a_plugin_may_use_an_old_name_in_a_new_test(tmp_path):
+    spec = TestSpec(workload="kv", load=("mine.py",), options={"tries": 2, "attempts": 3})
+    write_spec(tmp_path, spec)
+    assert read_spec(tmp_path / "spec.json") == spec
+    Records(tmp_path).add(HuntTotals(places={"a": Tally(configurations=(spec,))}))
+    assert Records(tmp_path).read().places["a"].configurations == (spec,)
 
 
 def test_guarantee_selects_the_queue_guarantee(invoke):
@@ -87,18 +66,3 @@ def test_guarantee_selects_the_queue_guarantee(invoke):
     assert result.verdict == "invalid"
     with pytest.raises(RequestError, match="unknown argument 'promise'"):
         splitbrain.check("h.json", model="total-queue", promise="exactly-once")
-
-
-def test_a_shrunk_test_uses_standard_names(tmp_path):
-    plugin = tmp_path / "mine.py"
-    plugin.write_text("OPTIONS = {'other': 'A setting of the plugin.'}\n")
-    run = splitbrain.run(
-        "register",
-        load=str(plugin),
-        options={"answered-share": 0.5},
-        results_dir=tmp_path,
-        **SHORT,
-    )
-    catalog = load(run.spec.load, builtin())
-    with_test(SimpleNamespace(spec=run.spec), "bug", catalog, run, failed=1, tried=1)
-    assert '"min-response-fraction": 0.5' in (run.directory / "test_no_bug.py").read_text()

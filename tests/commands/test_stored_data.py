@@ -9,7 +9,7 @@ directory unchanged. Never regenerate one. To cover a new release, add an archiv
     1467624c   the first sweep: ``sweep --load stack.py``, which finds a double charge
     123e83cb   all of these, a hunt of a plugin's system, a sweep of a suite, and known findings
 
-A simulation of an earlier release need not repeat exactly.
+Only the hunts of 123e83cb used the current simulator, so only their runs repeat exactly.
 """
 
 import json
@@ -165,7 +165,24 @@ def test_a_stored_option_applies_under_its_current_name(succeed):
 @pytest.mark.parametrize("release", DRILLS)
 def test_a_drill_has_a_trend_and_its_runs_are_replayed(succeed):
     assert "Failing since" in succeed("trends", "smoke")
-    succeed("replay", directories_with("spec.json", STORE / "drills")[0], codes=(0, 1))
+    output = succeed("replay", directories_with("spec.json", STORE / "drills")[0], codes=[1])
+    assert "older version of the simulator" in output
+
+
+def test_a_new_simulation_is_not_mistaken_for_an_old_one(succeed):
+    succeed("run", directories_with("spec.json", STORE / "drills")[0], codes=(0, 1, 3))
+    run = STORE / "latest"
+    assert "identical" in succeed("replay", run)
+    fields = read_json(run / "spec.json")
+    (run / "spec.json").write_text(json.dumps({**fields, "seed": 99}))
+    assert "two replays match each other" in succeed("replay", run, codes=[1])
+
+
+def test_an_old_simulation_is_shrunk_with_another_seed_if_its_own_passes(succeed):
+    run = directories_with("spec.json", STORE / "drills")[-1]
+    (run / "spec.json").write_text(json.dumps({**read_json(run / "spec.json"), "seed": 4}))
+    succeed("run", run)
+    succeed("shrink", run, "--minutes", "5s")
 
 
 @pytest.mark.parametrize("release", DRILLS)
@@ -209,7 +226,12 @@ def test_a_finding_is_accepted_and_exported(succeed):
         assert any(name.endswith("history.jsonl") for name in archive.getnames())
 
 
-@pytest.mark.parametrize("release", HUNTS)
+@pytest.mark.parametrize("release", ["b8c58942"])
+def test_the_finding_of_an_older_simulator_is_never_gone(succeed):
+    output = succeed("verify", only_finding().id, "--confidence", 0.6, codes=[3])
+    assert "only an older simulator has shown it to fail" in output
+
+
 def test_a_finding_is_verified_and_shrunk(succeed):
     finding = only_finding()
     verdict = succeed("verify", finding.id, "--runs", 1, codes=[1])
@@ -228,6 +250,23 @@ def test_a_hunt_resumes_with_its_finding(succeed):
     assert totals.runs > runs
     assert totals.findings[finding.id].first_seen == finding.first_seen
     assert finding.id in (STORE / "hunt/index.html").read_text()
+
+
+def test_the_runs_of_a_hunt_repeat_exactly(succeed):
+    for run in directories_with("spec.json", STORE / "hunt"):
+        assert "identical" in succeed("replay", run)
+
+
+@pytest.mark.parametrize(
+    ("version", "message"), [(5, "lost write"), (4, "no longer supported")]
+)
+def test_a_generated_regression_test_still_fails(version, message):
+    (path,) = STORE.glob("hunt/runs/*/*/test_no_lost_write.py")
+    path.write_text(path.read_text().replace('"sim-version": 5', f'"sim-version": {version}'))
+    command = [sys.executable, "-m", "pytest", "--tb=short", path]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 1, done.stdout + done.stderr
+    assert message in done.stdout
 
 
 def test_the_known_findings_still_cover_their_finding():

@@ -361,7 +361,7 @@ def write_system(directory, mistake="", options=""):
 def real_finding(invoke, tmp_path, monkeypatch):
     """A failed run of the system file in ``old``, which is no longer the working directory."""
     old = tmp_path / "old"
-    write_system(old, "strings", "keys = 1\ntries = 1\nop-timeout = '5s'")
+    write_system(old, "strings", "keys = 1\nattempts = 1\nop-timeout = '5s'")
     monkeypatch.chdir(old)
     test = "run register --load splitbrain.toml --time-limit 1 --concurrency 2 --seed 1"
     assert (
@@ -378,7 +378,7 @@ def test_a_changed_system_file_takes_effect_in_any_directory(invoke, real_findin
         result = invoke("run", real_finding, *flags, "--dry-run", "--json")
         output = json.loads(result.stdout)
         stored_options = output.get("spec", output)["options"]
-        return [stored_options.get(name) for name in ("keys", "tries", "op-timeout")]
+        return [stored_options.get(name) for name in ("keys", "attempts", "op-timeout")]
 
     assert options() == [1, 1, 6]
     write_system(Path("old"), "strings", "keys = 2\nop-timeout = '7s'")

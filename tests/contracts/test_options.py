@@ -157,9 +157,7 @@ def list_options(*arguments: str) -> dict[str, dict[str, Any]]:
 
 def test_the_listing_has_every_option_under_its_owner() -> None:
     rows = list_options()
-    assert list(rows) == sorted(
-        map(builtin().option_name, builtin().options.keys() - INTERNAL_NAMES)
-    )
+    assert list(rows) == sorted(builtin().options.keys() - INTERNAL_NAMES)
     assert rows["min-response-fraction"].items() >= {
         "owner": "run", "type": "number", "minimum": 0, "maximum": 1, "default": 0.9
     }.items()  # fmt: skip
@@ -250,12 +248,17 @@ def test_no_option_is_read_by_string() -> None:
         'spec.options.get(name); options["keys"]; "keys" in run.options; options["keys"] = 1'
     )
     assert len(list(reads_by_string(sample, names))) == 3
-    # These compare, copy or remove whatever options a stored run has, and interpret none.
+    # These compare, copy, remove or detect whole groups of options, and interpret none.
     generic = (
         "shrink/candidates.py",
         "shrink/promises.py",
         "verify/stored.py",
         "runner/rerun.py",
+        "runner/specify.py",
+        "hunt/tracking/rechecks.py",
+        "nemesis/routine.py",
+        "client_program/client_adapter.py",
+        "patroni/system.py",
     )
     found = [
         f"{path.relative_to(SOURCE)}: {expression}"

@@ -85,7 +85,7 @@ def test_an_invariant_violation_does_not_hide_anomalies_in_stored_records():
 def test_bugs_are_detected_before_clients_observe_them(bug, workload, kind):
     """These bugs violate an invariant even in runs without faults."""
     spec = TestSpec(
-        workload=workload, substrate="sim", nodes=("n1", "n2", "n3"), time_limit_s=3.0, seed=1,
+        workload=workload, substrate="sim", nodes=("n1", "n2", "n3"), time_limit_s=3.0, seed=2,
         options={"split-keys": 4, "sim-jitter-ms": 20} if workload == "bank" else {},
         concurrency=5, rate_hz=50, bugs=(bug,),
     )  # fmt: skip
@@ -121,7 +121,8 @@ LATER_VOTERS = {
         nemesis=("partition", "pause", "change-members", "client-net", "transfer"),
         nemesis_interval_s=1.0, seed=391278525, rate_hz=10, concurrency=5,
         options={
-            "rotation": "storm", "moments": 0.9, "first-stores": "n1,n2,n3", "slow-disks": "n1=50",
+            "rotation": "storm", "trigger-points": 0.9, "first-stores": "n1,n2,n3",
+            "slow-disks": "n1=50",
             "snapshot-every": 5, "slow-apply-ms": 0.0, "sim-fsync-ms": 0.5, "sim-order": "time",
             "link-jitter-ms": 20, "op-timeout": 0.5, "key-skew": 2.0, "compare-every-s": 3.0,
             "check": "replicas",
@@ -157,7 +158,7 @@ def test_a_deposed_leader_need_not_track_its_successors_reads():
         options={
             "rotation": "storm", "slow-apply-ms": 20.0, "slow-commit-ms": 0.0, "lock-ttl-ms": 20,
             "regions": 2, "merge-keys": 1000, "merge-pause-s": 2.0, "region-heartbeat-s": 3.0,
-            "replicas": 4, "election-timeouts": "n3=1,n4=1.5,n1=2,n2=2.5", "moments": 0.9,
+            "replicas": 4, "election-timeouts": "n3=1,n4=1.5,n1=2,n2=2.5", "trigger-points": 0.9,
             "sim-delay-ms": 3.0, "sim-order": "time", "key-skew": 3.0, "read-share": 0.8,
         },
     )  # fmt: skip
@@ -261,7 +262,7 @@ def test_recreating_a_removed_member_is_reported(monkeypatch):
     spec = TestSpec(
         workload="register", substrate="sim", nodes=("n1", "n2", "n3", "n4"), time_limit_s=10.0,
         nemesis=("change-members", "partition", "power", "client-net"), nemesis_interval_s=1.0,
-        seed=2, rate_hz=20,
+        seed=5, rate_hz=20,
         options={
             "required-faults": "none", "rotation": "storm", "sim-reordering": 0.2,
             "sim-duplicates": 0.5,

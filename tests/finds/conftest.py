@@ -98,7 +98,7 @@ def finding_spec(
 
 def with_one_client(spec: TestSpec) -> TestSpec:
     """Change a spec to use one worker, which never abandons locks and gives them a long TTL."""
-    options = {"commit-path": "2pc", "lock-ttl-ms": 3000, "answered-share": 0.5}
+    options = {"commit-path": "2pc", "lock-ttl-ms": 3000, "min-response-fraction": 0.5}
     return msgspec.structs.replace(spec, concurrency=1, options={**spec.options, **options})
 
 

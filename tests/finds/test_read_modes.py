@@ -18,7 +18,7 @@ Trial = Callable[[TestSpec, str], Any]
 MODES = [
     ({"read-from": "follower"}, "valid"),
     ({"read-from": "eventual"}, "invalid"),
-    ({"read-from": "eventual", "promise": "eventual"}, "valid"),
+    ({"read-from": "eventual", "guarantee": "eventual"}, "valid"),
 ]
 
 
@@ -35,7 +35,7 @@ def test_raw_reads_have_the_guarantee_of_their_mode(
     run = trial(spec, "")
     assert run.verdict == verdict, run.result.summary
     assert run.kinds <= {"stale-read", "lost-write", "not-linearizable"}
-    if "promise" in options:
+    if "guarantee" in options:
         assert run.result.checkers["staleness"].stats["stale"] > 20
         convergence = run.result.checkers["convergence"].stats
         assert convergence["compared"] == convergence["keys"] > 5

@@ -83,7 +83,7 @@ def test_a_bug_is_found_and_its_control_is_valid(
     assert control.verdict == "valid", control.result.summary
 
 
-WEAKER = {"promise": "bounded-staleness"}
+WEAKER = {"guarantee": "bounded-staleness"}
 """With this guarantee, every client reads every key at the end of the run."""
 
 
@@ -91,7 +91,7 @@ WEAKER = {"promise": "bounded-staleness"}
 def test_a_linearizable_cluster_satisfies_weaker_guarantees(trial: Trial) -> None:
     run = trial(spec_of("register", 3, options=WEAKER, time_limit_s=40.0), "")
     for promise in ("bounded-staleness", "eventual"):
-        rechecked = run.recheck(promise=promise)
+        rechecked = run.recheck(guarantee=promise)
         assert rechecked.verdict == "valid", rechecked.result.summary
         assert rechecked.result.checkers["staleness"].stats["stale"] == 0
         convergence = rechecked.result.checkers["convergence"].stats
@@ -102,7 +102,7 @@ def test_a_linearizable_cluster_satisfies_weaker_guarantees(trial: Trial) -> Non
 @pytest.mark.deep_except("local-leader-read-*")
 @pytest.mark.parametrize(
     ("bug", "seed", "stale_s"),
-    [("local-leader-read", 2, (0.05, 2.0)), ("ack-on-append", 1, (0.5, 60))],
+    [("local-leader-read", 6, (0.05, 2.0)), ("ack-on-append", 1, (0.5, 60))],
 )
 @pytest.mark.usefixtures("without_node_invariants")
 def test_stale_reads_are_checked_against_the_bound(

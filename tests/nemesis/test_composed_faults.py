@@ -112,13 +112,12 @@ def test_no_leader_is_named_if_the_system_reports_none(monkeypatch):
     monkeypatch.setattr(RunningMinitikv, "primaries", no_primaries)
     sequences = ["composed-faults", "deposed-leader"]
     sequences += [name for name, sequence in builtin().sequences.items() if sequence.leaderless]
-    result = play(sequences, 1, {"sim-version": 4})
+    result = play(sequences, 1)
     assert result.valid, result.result.summary
     assert not [text for text in steps(result) if "leader" in text]
     # The system has a leader all the same, and one of three variants isolates it.
-    options = {"sim-version": 4, "election-timeouts": "n1=1,n2=1.1,n3=3"}
+    options = {"election-timeouts": "n1=1,n2=1.1,n3=3"}
     assert play("deposed-leader", 3, options, bugs="local-leader-read").invalid
-    assert "n1 is treated as the leader" in steps(play("deposed-leader", 1, {"sim-version": 3}))
 
 
 @pytest.mark.deep

@@ -97,7 +97,7 @@ def test_replay_injects_on_the_same_nodes_at_the_same_times():
         time_limit_s=6,
         nemesis=("partition", "power", "transfer"),
         nemesis_interval_s=1,
-        options={"rotation": "waves", "moments": 1, "required-faults": "none"},
+        options={"rotation": "waves", "trigger-points": 1, "required-faults": "none"},
     )
     first = run_in_memory(spec, catalogs.builtin())
     options = {"required-faults": "none"}

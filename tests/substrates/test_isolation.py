@@ -97,7 +97,6 @@ def test_a_unix_socket_between_nodes_voids_a_partition(on, style, tmp_path):
         ("local", {}, "no-failover"),
         ("local", {"failover-seconds": 0}, None),
         ("sim", {}, "no-failover"),
-        ("sim", {"sim-version": 4}, None),
     ],
 )
 def test_an_isolated_leader_must_be_replaced(on, options, reason, tmp_path):

@@ -143,7 +143,7 @@ class Cache(sb.SystemUnderTest):
     [
         (Cache, "cache.size", "cache.size"),
         (lambda: Cache(), "cache.size", "cache.size"),
-        (Cache, "attempts", "tries"),
+        (Cache, "attempts", "attempts"),
         ("redis", "redis.failover-after-s", "failover-after-s"),
     ],
 )

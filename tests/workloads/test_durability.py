@@ -113,7 +113,7 @@ class Txn:
 
 def run(workload, store, *, seed=1, seconds=SECONDS, **options):
     if workload == "register":
-        options |= {"promise": "eventual", "ops-per-key-min": 10, "ops-per-key-max": 20}
+        options |= {"guarantee": "eventual", "ops-per-key-min": 10, "ops-per-key-max": 20}
     elif workload != "bank":
         options = {"key-life": 10, **options}
     spec = TestSpec(

@@ -18,11 +18,9 @@ from tests.workloads.sabotaged_store import Session
 from tests.workloads.test_sabotage import CATALOG
 from tests.workloads.test_sabotage import run as run_on_store
 
-LATEST = {"sim-version": 5}
-
 
 def run(workload, rate_hz=200, **options):
-    options = LATEST | {"skip-requests": "list-large", "check-durability": False} | options
+    options = {"skip-requests": "list-large", "check-durability": False} | options
     return run_on_store(workload, "strict", options=options, rate_hz=rate_hz, time_limit_s=3)[0]
 
 
@@ -248,7 +246,7 @@ def test_a_store_may_promise_no_order(monkeypatch):
 def test_a_listing_must_not_end_after_a_thousand_keys(monkeypatch):
     limited = altering("list_objects", lambda page: replace(page, objects=page.objects[:1000]))
     monkeypatch.setattr(Session, *limited)
-    result, _ = run_on_store("listing", "strict", options=LATEST, rate_hz=200, time_limit_s=6)
+    result, _ = run_on_store("listing", "strict", rate_hz=200, time_limit_s=6)
     assert set(result.kinds) == {"unlisted-object"}
 
 
@@ -284,7 +282,7 @@ def test_a_prefix_confines_every_request(monkeypatch, workload):
         return PrefixedObjects(Session(*arguments), "run:")
 
     monkeypatch.setattr(sabotaged_store, "Session", prefixed)
-    result, store = run_on_store(workload, "strict", options=LATEST)
+    result, store = run_on_store(workload, "strict")
     assert result.valid, str(result)
     assert all(key.startswith("run:") for key in store.versions)
 

@@ -310,7 +310,7 @@ def test_a_key_is_retired_after_twenty_crashed_processes() -> None:
     ],
 )
 def test_the_promise_option_selects_the_checkers(promise: str, checkers: set[str]) -> None:
-    workload = workload_of("register", promise=promise)
+    workload = workload_of("register", guarantee=promise)
     assert set(workload.checkers) == checkers
     assert isinstance(workload.final_generator, FinalReadsByAll) == (len(checkers) > 1)
 
@@ -324,7 +324,7 @@ def test_the_staleness_bound_applies_only_to_bounded_staleness() -> None:
         )
     )  # fmt: skip
     for promise, verdict in (("bounded-staleness", "invalid"), ("eventual", "valid")):
-        options = {"promise": promise, "staleness-bound": 0.5}
+        options = {"guarantee": promise, "staleness-bound": 0.5}
         checker = workload_of("register", **options).checkers["staleness"]
         assert checker.check(stale, {}, Budget(5)).verdict == verdict
 
@@ -347,10 +347,10 @@ def test_stale_set_reads_are_allowed_if_linearizable_is_false(
 @pytest.mark.parametrize(
     ("name", "value", "text"),
     [
-        ("promise", "eventuall", "expected linearizable, read-after-write, bounded"),
-        ("promise", True, "expected linearizable, read-after-write, bounded"),
+        ("guarantee", "eventuall", "expected linearizable, read-after-write, bounded"),
+        ("guarantee", True, "expected linearizable, read-after-write, bounded"),
         ("linearizable", 2, "expected true or false"),
-        ("tries", 0, "an integer from 1"),
+        ("attempts", 0, "an integer from 1"),
         ("staleness-bound", -1, "a number from 0"),
         ("converge-seconds", "soon", "a number from 0"),
     ],

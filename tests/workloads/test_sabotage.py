@@ -148,7 +148,7 @@ WEAK = [(name, "read-committed") for name in ("bank", "monotonic", "wr", "predic
 )
 def test_a_total_loss_is_never_valid(name, variant):
     """``echo`` stores nothing. Workloads without witness keys never overwrite what they store."""
-    options = {"sim-version": 3, "catch-up-seconds": 1, "restart-share": 0}
+    options = {"catch-up-seconds": 1, "restart-share": 0}
     settings = {"options": options, "rate_hz": 25}
     intact, _ = run(name, variant, **settings)
     assert intact.valid, str(intact)

@@ -110,7 +110,7 @@ def test_registers_skip_their_witness_key_and_read_all_other_keys(
     monkeypatch.setattr(witness_keys, "_OWN_KEYS_MAX", WITNESS_KEY)
     if script and workload == "kv":
         script = [(1, 0, "write", 6, "w1"), script[1]]
-    options = {"ops-per-key-min": 3, "ops-per-key-max": 3, "sim-version": 3}
+    options = {"ops-per-key-min": 3, "ops-per-key-max": 3}
     finished = run(workload=workload, options=options, operations=script, time_limit=4)
     assert (finished.kinds, stats(finished)["found"]) == (set(), 1)
     keys = {op.key for op in finished.history if op.f == "read"}
@@ -148,14 +148,28 @@ def test_every_lost_key_is_counted():
     assert [(kind.id, kind.count) for kind in kinds_of(finished.result)] == [("lost-write", 3)]
 
 
-@pytest.mark.parametrize(
-    ("options", "kind"), [({}, "stale-read"), ({"sim-version": 3}, "lost-witness")]
-)
-def test_a_key_that_a_repeated_read_returns_is_not_lost(options, kind):
+def test_a_key_that_a_repeated_read_returns_is_not_lost():
     answers = iter([True, True])
-    finished = run(hiding(lambda node, now: next(answers, False)), options=options)
-    assert (finished.verdict, finished.kinds) == ("invalid", {kind})
+    finished = run(hiding(lambda node, now: next(answers, False)))
+    assert (finished.verdict, finished.kinds) == ("invalid", {"stale-read"})
     assert any(map(records_lost_witness, finished.history))
+
+
+@pytest.mark.parametrize("options", [{}, EVENTUAL])
+@pytest.mark.parametrize("read_error", [None, Definite("unavailable")])
+def test_a_dropped_write_is_lost_if_the_system_stores_that_key_later(options, read_error):
+    class Dropping(Session):
+        async def put(self, key, value):
+            if int(key) != WITNESS_KEY or self.store.now() > 1:
+                await super().put(key, value)
+
+        async def get(self, key):
+            if read_error and int(key) == WITNESS_KEY and self.store.now() < 1:
+                raise read_error
+            return await super().get(key)
+
+    finished = run(Dropping, options=options)
+    assert finished.kinds == (set() if read_error else {"lost-witness"}), str(finished)
 
 
 def test_an_unreadable_key_makes_the_verdict_unknown():
@@ -324,7 +338,6 @@ def test_the_check_of_a_history_file_reports_a_lost_key():
         (EVENTUAL | {"catch-up-seconds": 100}, "valid"),
         (EVENTUAL | {"converge-seconds": 100}, "valid"),
         (EVENTUAL, "invalid"),
-        ({"guarantee": "bounded-staleness", "sim-version": 2}, "invalid"),
     ],
 )
 def test_replicas_may_converge_as_slowly_as_the_options_allow(options, verdict):
@@ -366,9 +379,8 @@ def test_a_test_with_fixed_keys_uses_no_others_unless_it_allows_them():
     assert stats(run(options=fixed | {"check-durability": True}))["found"] == 1
 
 
-@pytest.mark.parametrize("options", [{"sim-version": 2}, {"check-durability": False}])
-def test_older_simulations_and_volatile_systems_have_none(options):
-    assert stats(run(options=options)) is None
+def test_volatile_systems_have_none():
+    assert stats(run(options={"check-durability": False})) is None
 
 
 def test_simulated_minitikv_detects_a_total_loss_without_them(monkeypatch):
@@ -419,11 +431,8 @@ def test_a_drain_that_repeats_or_drops_its_response_is_not_a_loss(outcome, verdi
     assert run(Unreliable, "queue").verdict == verdict
 
 
-@pytest.mark.parametrize(
-    ("takes_effect", "version", "verdict"),
-    [(False, 4, "valid"), (True, 4, "unknown"), (False, 3, "unknown")],
-)
-def test_a_drain_with_an_unknown_outcome_is_retried(takes_effect, version, verdict):
+@pytest.mark.parametrize(("takes_effect", "verdict"), [(False, "valid"), (True, "unknown")])
+def test_a_drain_with_an_unknown_outcome_is_retried(takes_effect, verdict):
     class Electing(Session):
         async def drain(self, queue):
             is_witness = int(queue.partition("-")[2]) >= FIRST_KEY
@@ -433,7 +442,7 @@ def test_a_drain_with_an_unknown_outcome_is_retried(takes_effect, version, verdi
                 raise Undetermined("timeout")
             return await super().drain(queue)
 
-    finished = run(Electing, "queue", options={"sim-version": version})
+    finished = run(Electing, "queue")
     assert finished.verdict == verdict, str(finished)
 
 
@@ -453,7 +462,6 @@ def test_kafka_reads_each_node_until_it_returns_the_last_offset(until_s, verdict
 
 @pytest.mark.parametrize("option", [{"txn-mode": "pessimistic"}, {"requests": "varied"}])
 def test_witness_transactions_do_not_make_minitikv_invalid(option):
-    options = {"sim-version": "5", **option}
     settings = {"workload": "monotonic", "on": "sim", "nodes": 1, "time_limit": 1, "seed": 1}
-    spec = make_spec({**settings, "rate": 20, "options": options}, catalogs.builtin())
+    spec = make_spec({**settings, "rate": 20, "options": option}, catalogs.builtin())
     assert run_in_memory(spec, catalogs.builtin()).result.verdict == "valid"

@@ -61,7 +61,6 @@ from splitbrain.campaigns.drill.plan import DrillPlan, Turn
 from splitbrain.campaigns.drill.runner import DrillSettings
 from splitbrain.campaigns.drill.verdicts import exit_code
 from splitbrain.contracts.documents import TomlPath, line_of
-from splitbrain.contracts.option import standard_options
 from splitbrain.contracts.settings import convert
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
@@ -307,9 +306,9 @@ def _figure_problem(name: str) -> str:
 def differences(specs: Sequence[TestSpec]) -> tuple[Mapping[str, str], ...]:
     """Return each spec's settings that differ between the specs, named as in an experiment file.
 
-    >>> specs = [TestSpec(workload="kv", options={"tries": n, "keys": 3}) for n in (1, 5)]
+    >>> specs = [TestSpec(workload="kv", options={"attempts": n, "keys": 3}) for n in (1, 5)]
     >>> differences([*specs, TestSpec(workload="kv", rate_hz=7, options={"keys": 3})])
-    ({'rate': '100', 'tries': '1'}, {'rate': '100', 'tries': '5'}, {'rate': '7'})
+    ({'rate': '100', 'attempts': '1'}, {'rate': '100', 'attempts': '5'}, {'rate': '7'})
     """
     settings = [_settings(spec) for spec in specs]
     names = dict.fromkeys(name for arm in settings for name in arm)
@@ -481,11 +480,7 @@ def setting_text(experiment: Experiment) -> str:
     }
     descriptions = [text for name, text in shared.items() if name not in differs]
     omitted = {*differs, *RunOptions.named(check=None)}  # set by default, so not worth showing
-    options = [
-        f"{name}={value}"
-        for name, value in standard_options(spec).items()
-        if name not in omitted
-    ]
+    options = [f"{name}={value}" for name, value in spec.options.items() if name not in omitted]
     faults = ", ".join(arm.faults) or "no faults"
     simulated = spec.is_simulated
     substrate = "in simulation" if simulated else f"on {spec.substrate}, {os.cpu_count()} cores"

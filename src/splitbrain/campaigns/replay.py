@@ -1,7 +1,9 @@
 """``splitbrain replay``: repeats a stored run and compares the result with the original.
 
 A simulated run must reproduce its history byte for byte, except for messages that another release
-worded differently. Runs on real nodes are never identical, so the replay issues the recorded faults
+worded differently, unless an older version of the simulator recorded it.
+
+Runs on real nodes are never identical, so the replay issues the recorded faults
 and operations at their original times and compares only the verdicts. A fault that an
 event triggered waits for the same event again. Fault sequences are played again instead, because
 their steps depend on which nodes win the elections.
@@ -110,8 +112,7 @@ def _replay_simulated(original: StoredRun, catalog: Catalog) -> ReplayResult:
     index = _first_difference(stored, repeated, whole=not partial)
     if index is None:
         return ReplayResult(outcome="same", events=len(stored), partial=partial)
-    second_repetition = run(original.spec, catalog, store=None).history
-    if _first_difference(repeated, second_repetition, whole=True) is not None:
+    if not original.has_older_simulator and _is_nondeterministic(original, repeated, catalog):
         causes = "A plugin may be reading the wall clock or iterating over a set"
         if capabilities_of(catalogs.make_system(original.spec, catalog)).has_program:
             causes = NONDETERMINISM_CAUSES
@@ -122,19 +123,34 @@ def _replay_simulated(original: StoredRun, catalog: Catalog) -> ReplayResult:
             return ReplayResult(
                 outcome="same", events=len(stored), partial=partial, reworded=True
             )
-        why = (
-            "two replays match each other, so the stored run was probably recorded with a "
-            "different version of splitbrain, Python, a plugin or the program. This is splitbrain "
-            f"{current_build()} on Python {platform.python_version()}"
-        )
-        if original.recorded_by is not None:
-            why += f", and the run was recorded by splitbrain {original.recorded_by}"
+        why = _why_recording_differs(original)
     difference = Difference(
         index=index, stored=_line(stored, index), repeated=_line(repeated, index), why=why
     )
     return ReplayResult(
         outcome="different", events=index, difference=difference, partial=partial
     )
+
+
+def _is_nondeterministic(original: StoredRun, repeated: History, catalog: Catalog) -> bool:
+    second_repetition = run(original.spec, catalog, store=None).history
+    return _first_difference(repeated, second_repetition, whole=True) is not None
+
+
+def _why_recording_differs(original: StoredRun) -> str:
+    if original.has_older_simulator:
+        return (
+            "the run was recorded by an older version of the simulator, so it cannot repeat "
+            "exactly. To find out whether a failure still occurs, use `splitbrain verify`"
+        )
+    why = (
+        "two replays match each other, so the stored run was probably recorded with a "
+        "different version of splitbrain, Python, a plugin or the program. This is splitbrain "
+        f"{current_build()} on Python {platform.python_version()}"
+    )
+    if original.recorded_by is not None:
+        why += f", and the run was recorded by splitbrain {original.recorded_by}"
+    return why
 
 
 def _replay_in_debugger(original: StoredRun, catalog: Catalog, text: str) -> ReplayResult:

@@ -63,7 +63,7 @@ def options(_context: click.Context, _parameter: click.Parameter, text: str) -> 
     name, equals, value = text.partition("=")
     if not equals:
         keys = (key for key in catalog.options if key not in INTERNAL_NAMES)
-        return _matches((f"{catalog.option_name(key)}=" for key in keys), name)
+        return _matches((f"{key}=" for key in keys), name)
     option = catalog.options.get(catalog.option_key(name))
     if option is None:
         return []

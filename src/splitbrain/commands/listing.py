@@ -12,7 +12,6 @@ import click
 from splitbrain.commands import completers
 from splitbrain.commands.flags import DIRECTORY, JSON, LOAD
 from splitbrain.commands.help import Command
-from splitbrain.contracts.option import STANDARD_NAMES
 from splitbrain.contracts.settings import SETTINGS
 from splitbrain.env.platforms import ALL_PLATFORMS
 from splitbrain.errors import RequestError, UnknownName
@@ -361,6 +360,6 @@ def bug_command(bug: Bug, *, seed: int | str = "N") -> str:
             parts.append(f"{flags[field]} {value:g}")
     for name, value in bug.options.items():
         text = str(value).lower() if isinstance(value, bool) else value
-        parts.append(f"--option {STANDARD_NAMES.get(name, name)}={text}")
+        parts.append(f"--option {name}={text}")
     parts.append(f"--seed {seed}")
     return " ".join(parts)

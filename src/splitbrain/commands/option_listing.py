@@ -91,13 +91,13 @@ def entries(catalog: Catalog, system: str | None = None) -> list[Entry]:
         option = catalog.options[name]
         if option not in declarations[name]:
             own = msgspec.structs.replace(option, owner=option.owner or "plugins")
-            found.append(Entry(catalog.option_name(name), own, is_from_plugin=True))
+            found.append(Entry(name, own, is_from_plugin=True))
             continue
         users = [systems_of[package] for package in packages[name]]
         systems = set[str]().union(*users) if all(users) and name not in flags else set()
         varies = any(other.default != option.default for other in declarations[name])
         option = option.by_default(None) if varies else option
-        found.append(Entry(catalog.option_name(name), option, tuple(sorted(systems)), varies))
+        found.append(Entry(name, option, tuple(sorted(systems)), varies))
     if system is None:
         return found
     if system not in catalog.systems:

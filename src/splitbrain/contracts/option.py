@@ -46,18 +46,6 @@ from splitbrain.errors import UnknownName
 NUMBER_MAX = 1_000_000.0
 """The default upper bound of numeric options."""
 
-STANDARD_NAMES: Final[Mapping[str, str]] = {
-    "answered-share": "min-response-fraction",
-    "moments": "trigger-points",
-    "promise": "guarantee",
-    "retry-tries": "retry-attempts",
-    "tries": "attempts",
-}
-"""The documented name of each option that is declared and stored under an older key.
-
-Users can write either name; see ``Catalog.stored_options``.
-"""
-
 INTERNAL_NAMES: Final = frozenset(
     {"check-client-replies", "sequence-variant", "tried-crash-points"}
 )
@@ -67,18 +55,6 @@ _BOOLEANS: Final = {
     **dict.fromkeys(("true", "yes", "on", "1"), True),
     **dict.fromkeys(("false", "no", "off", "0"), False),
 }
-
-
-def standard_options(spec: TestSpec) -> dict[str, Any]:
-    """Return a spec's options under their documented names, for display.
-
-    If the spec loads plugins, the keys are left unchanged, because a plugin may use one of the names.
-
-    >>> standard_options(TestSpec(workload="register", options={"tries": 2, "keys": 3}))
-    {'attempts': 2, 'keys': 3}
-    """
-    names = {} if spec.load else STANDARD_NAMES
-    return {names.get(key, key): value for key, value in spec.options.items()}
 
 
 def split_list(value: object) -> tuple[str, ...]:
@@ -324,21 +300,17 @@ class Options:
         """Read the options from a spec or a mapping. Keyword arguments override declared defaults."""
         options = cls.__new__(cls)
         named_defaults = cls.named(**defaults) if defaults else {}
-        vars(options)["_values"] = {**named_defaults, **cls._visible(source)}
+        vars(options)["_values"] = {**named_defaults, **cls._given_values(source)}
         return options
 
     @classmethod
     def given(cls, source: TestSpec | Mapping[str, Any], /) -> Self:
         """Read the options as ``of`` does, but use None for every option that was not given."""
-        return cls.of({**dict.fromkeys(cls._declarations()), **cls._visible(source)})
+        return cls.of({**dict.fromkeys(cls._declarations()), **cls._given_values(source)})
 
     @classmethod
-    def _visible(cls, source: TestSpec | Mapping[str, Any]) -> Mapping[str, Any]:
-        """Return the given values. A built-in class does not see those that belong to a plugin."""
-        if not isinstance(source, TestSpec):
-            return source
-        is_builtin = cls.__module__.startswith("splitbrain.")
-        return source.builtin_options if is_builtin else source.options
+    def _given_values(cls, source: TestSpec | Mapping[str, Any]) -> Mapping[str, Any]:
+        return source.options if isinstance(source, TestSpec) else source
 
     @classmethod
     def _qualify(cls, namespace: str) -> None:

@@ -68,7 +68,7 @@ class RunOptions(Options, owner="run"):
         "clients then also take turns if they keep failing, so that an overloaded system can "
         "recover.",
     )
-    answered_share: float = option(
+    min_response_fraction: float = option(
         0.9,
         "Minimum fraction of operations that must get a response while no fault is active. "
         "If fewer do, the verdict is unknown instead of valid.",
@@ -161,7 +161,7 @@ class ConsistencyOptions(Options, owner="consistency"):
     read_from: Literal["leader", "follower", "closest", "stale", "eventual"] = option(
         "leader", "Which replica serves reads, and how recent its data must be."
     )
-    promise: Literal["linearizable", "read-after-write", "bounded-staleness", "eventual"] = (
+    guarantee: Literal["linearizable", "read-after-write", "bounded-staleness", "eventual"] = (
         option(
             "linearizable",
             "The consistency model against which the workloads register, objects and listing are "

@@ -16,6 +16,8 @@ from splitbrain.contracts.substrate_traits import Traits, traits_of
 
 FORMAT = 1
 """The version of the run directory layout. Readers reject newer versions with NewerStore."""
+SIMULATOR_VERSION = 5
+"""Recorded with each simulation. Increase it if a seed no longer produces the same history."""
 
 Scalar = str | int | float | bool
 
@@ -109,8 +111,6 @@ class TestSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             workload derives the level from the test's options.
         timestamps: whether the system reports the timestamps of transactions. It is filled in when
             the system is resolved.
-        shadowed_options: in a stored run, the built-in options whose names its plugin used for its
-            own. It is empty in a new test, because such a plugin is rejected.
         file_options: the options that the system file set when the test was created, so that a
             later run can take them from the changed file.
     """
@@ -136,7 +136,6 @@ class TestSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     vocabulary: str = "kv"
     level: str = ""
     timestamps: bool = True
-    shadowed_options: tuple[str, ...] = ()
     file_options: Mapping[str, Scalar] = {}
     format: int = FORMAT
 
@@ -175,10 +174,3 @@ class TestSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """The faults between clients and servers, which need no control of a server."""
         names = ("lost-reply", "late-request", "client-pause")
         return [name for name in self.fault_names if name in names]
-
-    @property
-    def builtin_options(self) -> Mapping[str, Scalar]:
-        """The ``options`` without the ``shadowed_options``."""
-        if not self.shadowed_options:
-            return self.options
-        return {k: v for k, v in self.options.items() if k not in self.shadowed_options}

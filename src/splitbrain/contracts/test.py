@@ -134,7 +134,6 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
         outside: the requested kinds that are outside the system's fault model.
         serving: the nodes that clients connect to. If empty, clients connect to all nodes.
         checks_restarts: whether restarted nodes must accept clients again before the test ends.
-        checks_failovers: whether the history lists the leaders, and writes must succeed again.
         comparison: how the replicas of a real system are compared at the end, if they are.
         recovers_when_stopped: called when the run is stopped. It returns whether the system
             still gets all of its time to recover.
@@ -167,7 +166,6 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
     burst_size: int = 1
     has_spare_clients: bool = False
     checks_restarts: bool = False
-    checks_failovers: bool = False
     comparison: ComparisonPlan | None = None
     recovers_when_stopped: Callable[[], bool] = lambda: False
     shortens_waits: bool = False

@@ -165,7 +165,7 @@ def draw_variation(
     """
     odds = choices.choice("default odds", _DEFAULT_ODDS)
     given = ConsistencyOptions.given(spec)
-    is_level_fixed = given.level is not None or given.promise is not None
+    is_level_fixed = given.level is not None or given.guarantee is not None
     # A weaker guarantee permits most of the anomalies that a bug can cause.
     keeps_level = choices.stream("level").random() < 0.5
     fixed = set(spec.options)

@@ -43,7 +43,6 @@ class WitnessPlan(msgspec.Struct, frozen=True, kw_only=True):
         operations: returns the operations for a key.
         catch_up_s: how long a replica may lag, or None if reads must be current.
         reads_consume: whether a read removes the value, as in a queue.
-        repeats_reads: whether a key that a final read missed, or may have consumed, is read again.
         why_not: if set, the reason why the test cannot use any other keys than its own.
         reserved: the witness keys of a workload of registers, which its generators must skip. They
             follow the keys that it can reach, so that it normally uses the same keys as without
@@ -61,7 +60,6 @@ class WitnessPlan(msgspec.Struct, frozen=True, kw_only=True):
     count: int
     catch_up_s: float | None
     reads_consume: bool = False
-    repeats_reads: bool = True
     why_not: str = ""
     reserved: range = range(0)
     own_keys: int = 0

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import os
 import posix
 import stat
@@ -11,8 +10,7 @@ from typing import Any
 
 from splitbrain.guest import files, outside, paths, scheduler
 from splitbrain.guest.channel import effects
-from splitbrain.guest.patching import os_error, replace_functions
-from splitbrain.guest.scheduler import state
+from splitbrain.guest.patching import replace_functions
 
 
 def _change_entry(kind: str, name: str, perform: Callable[[], None], *effect: Any) -> None:
@@ -82,10 +80,6 @@ def _linking(real: Callable[..., None], kind: str, effect: str) -> Callable[...,
 
         if old is not None and new is not None:
             _change_entry(kind, new, perform, effect, old, new)
-        elif old != new and state.version == 1:
-            if all(os.path.isdir(os.path.dirname(path) or ".") for path in (src, dst)):
-                raise os_error(errno.EXDEV)
-            perform()
         elif new is not None:
             _change_entry(kind, new, perform, "move_in", new)
         elif old is not None and kind == "rename":

@@ -77,20 +77,19 @@ def touch_parent(name: str) -> None:
 def _set_times(path: Any, times: Any = None, **named: Any) -> None:
     if times is None and "ns" not in named:
         named["ns"] = (state.now_ns + state.wall_offset_ns,) * 2
-    if state.version > 1:
-        real = (
-            paths.of_descriptor(path)
-            if isinstance(path, int)
-            else paths.locate(path, named.get("dir_fd"), follow=True)
-        )
-        if paths.in_data(real) and os.path.isfile(real) and has_real_time(posix.stat(real)):
-            scheduler.call("disk", "catch_up", 0)
+    real = (
+        paths.of_descriptor(path)
+        if isinstance(path, int)
+        else paths.locate(path, named.get("dir_fd"), follow=True)
+    )
+    if paths.in_data(real) and os.path.isfile(real) and has_real_time(posix.stat(real)):
+        scheduler.call("disk", "catch_up", 0)
     posix.utime(path, times, **named)
 
 
 def _catch_up(fd: int) -> None:
     """Make the simulator find any writes by C code, before ``touch`` removes the evidence."""
-    if state.version > 1 and has_real_time(posix.fstat(fd)):
+    if has_real_time(posix.fstat(fd)):
         scheduler.call("disk", "catch_up", table[fd].handle)
 
 
@@ -124,7 +123,7 @@ def open_path(path: Any, flags: int, mode: int = 0o777, *, dir_fd: int | None = 
     fd = posix.open(path, flags, mode, dir_fd=dir_fd)
     file = table[fd] = _File(scheduler.next_number(), flags)
     effects.append(("disk", "open", file.handle, name, kind, posix.fstat(fd).st_mode))
-    if flags & os.O_DSYNC and state.version > 1:
+    if flags & os.O_DSYNC:
         effects.append(("disk", "write_through", file.handle))
     if kind == "create":
         touch_parent(name)
@@ -213,7 +212,7 @@ def handle_of(fd: int) -> Iterator[int]:
     """
     if fd in table:
         yield table[fd].handle
-    elif state.version > 1 and fd >= 0 and (name := _name_of(fd)):
+    elif fd >= 0 and (name := _name_of(fd)):
         handle = scheduler.next_number()
         scheduler.call("disk", "open", handle, name, "", 0)
         try:
@@ -231,8 +230,6 @@ def _sync(fd: Any, *, is_data_only: bool = False) -> None:
     with handle_of(fd) as handle:
         if handle:
             sync_handle(handle, is_data_only)
-        elif state.version == 1 and _name_of(fd) not in (None, "/"):
-            sync_handle(0, False)
         else:
             outside.on_sync(fd)
 
@@ -243,12 +240,8 @@ def sync_handle(handle: int, is_data_only: bool, span: tuple[int, int] | None = 
     if state.can_switch:
         number = scheduler.next_number()
         waiters, result = _syncs[number] = {}, []
-        if (
-            state.version > 1
-        ):  # the simulator reads the file, so no thread may change it meanwhile
-            scheduler.call("sync", number, handle, is_data_only, span)
-        else:
-            effects.append(("sync", number, handle, is_data_only, span))
+        # The simulator reads the file, so no thread may change it meanwhile.
+        scheduler.call("sync", number, handle, is_data_only, span)
         while not result:
             scheduler.wait((waiters,))
         code = result[0]

@@ -11,7 +11,6 @@ from typing import Any, Final, Self
 from splitbrain.guest import files, scheduler
 from splitbrain.guest.channel import effects
 from splitbrain.guest.patching import os_error, replace
-from splitbrain.guest.scheduler import state
 
 _MS_ASYNC, _MS_INVALIDATE, _MS_SYNC = 1, 2, 4
 _VALID_FLAGS: Final = frozenset(
@@ -58,10 +57,6 @@ class _Map(mmap.mmap):
     def _sync(self, offset: int, size: int, flags: int) -> None:
         """Sync the pages that overlap a range, as ``msync`` does."""
         length = len(self)  # raises ValueError if the map is closed
-        if state.version == 1:
-            if self._handle:
-                files.sync_handle(self._handle, True)
-            return
         offset, size = index(offset), index(size)
         if offset < 0 or size < 0 or offset + size > length:
             raise ValueError("flush values out of range")

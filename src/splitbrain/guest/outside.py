@@ -18,7 +18,7 @@ _control: Final = fcntl.fcntl
 
 
 def _report(*effect: Any) -> None:
-    if state.version > 1 and paths.data.exists and not state.is_frozen:
+    if paths.data.exists and not state.is_frozen:
         effects.append(("outside", *effect))
 
 

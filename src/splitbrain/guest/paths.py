@@ -13,7 +13,6 @@ from typing import Any, Final
 
 from splitbrain.guest import channel
 from splitbrain.guest.patching import os_error, replace_functions
-from splitbrain.guest.scheduler import state
 
 _HIDDEN_LINKS: Final = ("/proc/self", channel.ROOT)
 
@@ -80,9 +79,7 @@ def _visible(real: Any) -> Any:
 
 
 def _is_hidden_link(path: Any) -> bool:
-    return (
-        state.version > 1 and not isinstance(path, int) and os.fsdecode(path) in _HIDDEN_LINKS
-    )
+    return not isinstance(path, int) and os.fsdecode(path) in _HIDDEN_LINKS
 
 
 def _stat(path: Any, *, dir_fd: int | None = None, follow_symlinks: bool = True) -> Any:
@@ -99,19 +96,17 @@ def _read_link(path: Any, *, dir_fd: int | None = None) -> Any:
     if _is_hidden_link(path):
         raise os_error(errno.EINVAL)
     target = posix.readlink(real_proc_path(path), dir_fd=dir_fd)
-    return _visible(target) if state.version > 1 else target
+    return _visible(target)
 
 
 def install() -> None:
-    replace_functions(os, stat=_stat, readlink=_read_link)
+    replace_functions(
+        os,
+        stat=_stat,
+        lstat=lambda path, *, dir_fd=None: _stat(path, dir_fd=dir_fd, follow_symlinks=False),
+        readlink=_read_link,
+        getcwd=lambda: _visible(posix.getcwd()),
+        getcwdb=lambda: _visible(posix.getcwdb()),
+    )
     if hasattr(os, "statx"):  # since Python 3.15
         replace_functions(os, statx=_extended_stat)
-    if state.version > 1:
-        replace_functions(
-            os,
-            lstat=lambda path, *, dir_fd=None: _stat(
-                path, dir_fd=dir_fd, follow_symlinks=False
-            ),
-            getcwd=lambda: _visible(posix.getcwd()),
-            getcwdb=lambda: _visible(posix.getcwdb()),
-        )

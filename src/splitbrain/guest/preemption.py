@@ -229,7 +229,7 @@ def start(seed: int, selection: tuple[str, ...]) -> None:
             _find_replacements()
             sys.setprofile(_on_event)
 
-    if state.version > 1 and stalls.NONE not in selection:
+    if stalls.NONE not in selection:
         stalls.start(seed, selection)
         if selection != (stalls.EVENT_LOOP,):
             state.on_spawn = observe

@@ -69,7 +69,6 @@ class _State:
     """The mutable state of the scheduler.
 
     Attributes:
-        version: the option ``sim-version``. A change that affects histories needs a new one.
         thread: the running thread, or None while the scheduler itself runs.
         now_ns: the monotonic clock.
         calls: the number of recent calls. It decreases by one in each ``_CALL_NS``.
@@ -86,7 +85,6 @@ class _State:
     """
 
     def __init__(self) -> None:
-        self.version = 1
         self.thread: Thread | None = None
         self.now_ns = self.wall_offset_ns = self.calls = self.sequence = 0
         self.observer_generation = 0

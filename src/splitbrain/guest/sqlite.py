@@ -260,13 +260,13 @@ def _reject_connections(event: str, _: object) -> None:
     if event == "sqlite3.connect":
         scheduler.escape(
             "used an SQLite library that is statically linked into this Python",
-            "Use a Python that links SQLite dynamically",
+            "Use a Python that links SQLite dynamically, or pass --option sim-sqlite=false",
         )
 
 
 def install() -> None:
     """Simulate SQLite. The other replacements must be installed, and ``sqlite3`` not imported."""
-    spec = find_spec("_sqlite3") if state.version > 1 else None
+    spec = find_spec("_sqlite3")
     if spec is None:
         return
     if spec.has_location:

@@ -80,7 +80,7 @@ def _disable_address_randomization() -> None:
         os.execv(sys.executable, sys.orig_argv)  # noqa: S606
 
 
-def _install() -> None:
+def _install(*, simulates_sqlite: bool) -> None:
     if sys.version_info[:2] == (3, 14):
         # Its ctypes imports these modules, but only uses them on Android.
         for name in ("sysconfig", "threading"):
@@ -101,7 +101,8 @@ def _install() -> None:
     for name in _COMMON_MODULES:
         import_module(name)
     machine_info.install()
-    sqlite.install()
+    if simulates_sqlite:
+        sqlite.install()
     if "ssl" in sys.modules:
         escapes.reject_blocking_tls(sys.modules["ssl"].SSLContext)
     escapes.reject_subinterpreters()
@@ -127,8 +128,7 @@ def _on_start(settings: dict[str, Any]) -> None:
     entropy.seed(seed + 1)
     escapes.start(pid=_FIRST_PID + int(scheduler.random.random() * 30000))
     threads.start()
-    if scheduler.state.version >= 2:
-        garbage.start_bounding()
+    garbage.start_bounding()
     if garbage.IS_INCREMENTAL:
         scheduler.make_collections_atomic()
     if settings["forbids_syncs"]:
@@ -137,7 +137,7 @@ def _on_start(settings: dict[str, Any]) -> None:
     if "is_disk_full" in settings:  # the clients' process has no data directory
         files.start(settings["is_disk_full"])
     os.fchdir(channel.ROOT_FD)
-    if settings["covered"] is not None and scheduler.state.version >= 2:
+    if settings["covered"] is not None:
         imports.start()
     os.environ.update(settings["environment"], TMPDIR=os.path.join(channel.ROOT, "tmp"))
     sqlite.start()
@@ -174,7 +174,7 @@ def _fail(fd: int) -> NoReturn:
 
 def _preload(preloads: tuple[tuple[Any, ...], ...], requests: _socket.socket) -> None:
     """Import the modules of ``Image.preloads``. A zygote for nodes reports on each import."""
-    is_reported = scheduler.state.version >= 2 and all(len(entry) == 1 for entry in preloads)
+    is_reported = all(len(entry) == 1 for entry in preloads)
     if is_reported:
         posix.chdir("/proc")  # no import can create files here
     for module, *call in preloads:
@@ -196,8 +196,8 @@ def main(paths_added: int) -> NoReturn:
         posix.dup2(null, fd)
     posix.close(null)
     try:
-        paths, preloads, scheduler.state.version = marshal.loads(requests.recv(1 << 20))  # noqa: S302
-        _install()
+        paths, preloads, simulates_sqlite = marshal.loads(requests.recv(1 << 20))  # noqa: S302
+        _install(simulates_sqlite=simulates_sqlite)
         requests.send(channel.INSTALLED)
         import_module("site").main()
         sys.path[:0] = paths
@@ -206,8 +206,7 @@ def main(paths_added: int) -> NoReturn:
         _preload(preloads, requests)
     except BaseException:  # noqa: BLE001 - reported to the simulator
         _fail(errors_fd)
-    if scheduler.state.version > 1:
-        _protect_loggers()
+    _protect_loggers()
     channel.effects.clear()
     _signal.signal(_signal.SIGCHLD, _signal.SIG_IGN)  # the kernel reaps the children
     gc.collect()

@@ -952,8 +952,7 @@ class _Driver:
             ) from exc
         if op.process >= 0:
             self._op_counts[op.type] += 1
-            if self.setup.awaits_writes:
-                self._writes.observe(op)
+            self._writes.observe(op)
             if self._director is not None:
                 self._gate.observe(op)
         elif self.setup.test.ends_at_crash:

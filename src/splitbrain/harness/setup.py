@@ -153,7 +153,6 @@ class Setup:
         op_limit_ns: the time after which the harness cancels a client operation and records info.
         nemesis_limit_ns: the corresponding limit for nemesis operations.
         recovery_s: how long to wait for every worker to succeed after the last fault is healed.
-        awaits_writes: whether that recovery also requires writes to succeed again.
     """
 
     testbed: Testbed
@@ -173,7 +172,6 @@ class Setup:
         restarts_s = spec.traits.delays.restart_limit_s * len(spec.nodes)
         self.nemesis_limit_ns = round((_NEMESIS_TIMEOUT_S + restarts_s) * 1e9)
         self.recovery_s = RunOptions.of(spec).recovery_seconds
-        self.awaits_writes = test.checks_failovers
         self._testbed_open = self._system_started = self._nemesis_ready = False
         self._is_system_stopped = False
         self.clients: list[ClientWorker] = []

@@ -6,7 +6,8 @@ time, and the history does not contain them.
 A correct system may support only the keys that its workload uses. It may then acknowledge a write
 to another key and store nothing, or store it in the place of one of those keys. A witness key
 therefore counts only if it was read back, and if its value did not appear in the workload's keys.
-If it did, the history begins with that write, so that the checkers can explain the value.
+If it did, the history begins with that write, so that the checkers can explain the value. If a key
+was never read back, it is written again at the end. If that write can be read, the first was lost.
 
 A correct system may also let unused keys expire. If all witness keys are gone, one more is written
 after the last fault, and left alone for as long as they were. They are lost only if it survives.
@@ -75,6 +76,8 @@ class WitnessKeys:
         self._record_message = setup.record_message
         self._used_keys = 0
         self._written: list[Witness] = []
+        self._unseen: list[Witness] = []
+        """The keys that every read missed, although their writes were acknowledged."""
         self._problem = ""
         self._is_unsupported = False
         self.side_effects: list[Op] = []
@@ -92,6 +95,8 @@ class WitnessKeys:
         for witness in acknowledged:
             reader = await self._read_back(plan, witness, workers, deadline_ns)
             if reader is None:
+                if witness.misses:
+                    self._unseen.append(witness)
                 continue
             last_reader = reader
             if plan.reads_consume:
@@ -132,6 +137,8 @@ class WitnessKeys:
         are_all_lost = bool(record.written) and all(map(record.is_lost, record.written))
         if are_all_lost and not plan.is_requested:
             record.expiry_s = await self._expiry_s(plan, record, workers)
+        if workers and not self._is_unsupported:
+            await self._add_dropped_write(plan, record, workers)
         if workers and not (record.written or plan.why_not or self._is_unsupported):
             record.is_temporary = await self._works_now(plan, workers)
         self._record = record
@@ -187,20 +194,56 @@ class WitnessKeys:
     async def _read_back(
         self, plan: WitnessPlan, witness: Witness, workers: Sequence[int], deadline_ns: float
     ) -> int | None:
-        """Return a worker that has read the key's value, or None if none did by the deadline."""
+        """Return a worker that has read the key's value, or None if none did by the deadline.
+
+        If all reads have returned something else, the last one of each node becomes a miss.
+        """
         operations = plan.operations(witness.key)
         pause_s = _FIRST_PAUSE_S
+        misses: dict[str, WitnessRead] = {}
+        has_errors = False
         while not self._is_stopped():
             for worker in sorted(workers, key=lambda n: self._nodes[n] != witness.node):
                 completion = await self._execute(worker, operations.read)
                 if _has_result(completion, operations.result, plan):
                     return worker
+                if completion.type == "ok":
+                    misses[self._nodes[worker]] = self._miss(
+                        worker, completion, operations.result
+                    )
+                else:
+                    has_errors = True
             if self._now_ns() >= deadline_ns:
                 break
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
         self._problem = "a write was acknowledged, but could not be read back"
+        if not has_errors:
+            witness.misses = list(misses.values())
+            witness.waited_s = (self._now_ns() - witness.written_ns) / 1e9
         return None
+
+    async def _add_dropped_write(
+        self, plan: WitnessPlan, record: WitnessRecord, workers: Sequence[int]
+    ) -> None:
+        """Record the loss of a key that was never read back, if the system can store that key."""
+        witness = next(filter(record.is_lost, self._unseen), None)
+        if witness is None:
+            return
+        completion = await self._execute(workers[0], plan.operations(witness.key).write)
+        if completion.type != "ok":
+            return
+        control = Witness(
+            key=witness.key, node=self._nodes[workers[0]], written_ns=self._now_ns()
+        )
+        deadline_ns = self._now_ns() + (plan.catch_up_s or 0.0) * 1e9
+        if await self._read_back(plan, control, workers, deadline_ns) is not None:
+            witness.was_read_back = False
+            record.written.append(witness)
+
+    def _miss(self, worker: int, completion: Op, expected: Any) -> WitnessRead:
+        returned = f"returned {excerpt(_value_of(completion))}, not {excerpt(expected)}"
+        return WitnessRead(self._nodes[worker], self._now_ns(), returned)
 
     async def _shares_storage(self, plan: WitnessPlan, worker: int, count: int) -> bool:
         """Whether a key of the workload has a witness key's value, before the main phase began.
@@ -282,15 +325,10 @@ class WitnessKeys:
                 if completion.type == "ok":
                     if may_be_consumed:
                         return  # an earlier read may have removed the value, so it is undecided
-                    value = _value_of(completion)
-                    returned = f"returned {excerpt(value)}, not {excerpt(operations.result)}"
-                    read = WitnessRead(self._nodes[worker], self._now_ns(), returned)
-                    witness.misses.append(read)
+                    witness.misses.append(self._miss(worker, completion, operations.result))
                 else:
                     witness.error = _error_of(completion)
                 if plan.reads_consume and completion.type == "info":
-                    if not plan.repeats_reads:
-                        return
                     may_be_consumed = True
                 if record.is_lost(witness):
                     return
@@ -307,7 +345,7 @@ class WitnessKeys:
         workers: Sequence[int],
     ) -> None:
         """Read each missing key again on the node that missed it, in case that read was stale."""
-        if not plan.repeats_reads or plan.catch_up_s is not None:
+        if plan.catch_up_s is not None:
             return  # if replicas may lag, the search has already repeated the reads
         workers_by_node = {self._nodes[worker]: worker for worker in workers}
         for pause_s in _REPEAT_PAUSES_S:

@@ -123,5 +123,5 @@ class RoutineFault(FaultInjector):
 
 def in_existing_containers(spec: TestSpec) -> bool:
     """Whether the test attaches to running servers, whose commands it cannot change."""
-    is_selected = any(spec.builtin_options.get(name) for name in spec.traits.node_settings)
+    is_selected = any(spec.options.get(name) for name in spec.traits.node_settings)
     return spec.traits.attaches_to_servers and is_selected

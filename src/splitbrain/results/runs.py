@@ -32,7 +32,7 @@ import msgspec
 
 from splitbrain.checkers.verdict import Result, Verdict
 from splitbrain.contracts.postmortem import plugin_copies
-from splitbrain.contracts.spec import FORMAT, ScheduledFault, TestSpec
+from splitbrain.contracts.spec import FORMAT, SIMULATOR_VERSION, ScheduledFault, TestSpec
 from splitbrain.env.nesting import NestedTooDeeply, decode_record, reject_deep_nesting
 from splitbrain.env.platforms import WINDOWS, current_platform
 from splitbrain.errors import HostError, MalformedFile, NewerStore
@@ -43,6 +43,7 @@ from splitbrain.history.op import Op, masked_op
 from splitbrain.masking import add_public_names, mask
 from splitbrain.results.json_encoding import encode_json
 from splitbrain.results.legacy import read_result
+from splitbrain.results.legacy.specs import CURRENT_NAMES, simulator_of, upgrade_spec
 from splitbrain.results.provenance import Build, current_build
 from splitbrain.results.stored_result import StoredResult, with_fields
 from splitbrain.results.upgrades import server_of
@@ -117,6 +118,7 @@ class StoredRun(msgspec.Struct, frozen=True, kw_only=True):
         result: the verdict, if one was written.
         ci: the CI job that ran the test.
         recorded_by: the version of splitbrain that ran the test, if it was stored.
+        has_older_simulator: whether it is a simulation whose seed may now produce another history.
     """
 
     path: Path
@@ -129,6 +131,7 @@ class StoredRun(msgspec.Struct, frozen=True, kw_only=True):
     notes: tuple[str, ...] = ()
     ci: CiJob | None = None
     recorded_by: Build | None = None
+    has_older_simulator: bool = False
 
     @property
     def server(self) -> str:
@@ -211,7 +214,10 @@ def write_spec(directory: Path, spec: TestSpec) -> None:
         schedule=mask(spec.schedule),
     )
     fields = msgspec.json.decode(msgspec.json.encode(spec), type=dict[str, msgspec.Raw])
-    content = msgspec.json.encode({**fields, "recorded_by": current_build()})
+    simulator = {"simulator": SIMULATOR_VERSION} if spec.is_simulated else {}
+    content = msgspec.json.encode(
+        {**fields, **simulator, CURRENT_NAMES: True, "recorded_by": current_build()}
+    )
     write_bytes(directory / "spec.json", msgspec.json.format(content))
 
 
@@ -457,6 +463,7 @@ def read_run(path: Path, excerpt: History | None = None) -> StoredRun:
         notes=tuple(notes),
         ci=read_ci_job(path),
         recorded_by=_read_build(path / "spec.json"),
+        has_older_simulator=spec.is_simulated and _has_older_simulator(path / "spec.json"),
     )
 
 
@@ -484,7 +491,7 @@ def read_spec(path: Path) -> TestSpec:
                 f"{raw['format']}; this version reads up to format {FORMAT}). Upgrade "
                 "splitbrain to read it",
             )
-        return _with_packed_plugins(decode_record(data, TestSpec), path.parent)
+        return _with_packed_plugins(msgspec.convert(upgrade_spec(raw), TestSpec), path.parent)
     except (msgspec.MsgspecError, ValueError, TypeError) as error:
         raise MalformedFile(path, None, f"invalid test spec: {error}") from error
 
@@ -509,6 +516,15 @@ def _read_build(path: Path) -> Build | None:
         return decode_record(path.read_bytes(), _Recorded).recorded_by
     except (OSError, msgspec.MsgspecError):
         return None
+
+
+def _has_older_simulator(path: Path) -> bool:
+    try:
+        return (
+            simulator_of(decode_record(path.read_bytes(), dict[str, Any])) < SIMULATOR_VERSION
+        )
+    except (OSError, msgspec.MsgspecError) as error:
+        raise MalformedFile(path, None, f"invalid test spec: {error}") from error
 
 
 def stored_verdict_of(directory: Path) -> Verdict | None:

@@ -32,7 +32,7 @@ import msgspec
 
 from splitbrain.contracts.discovery import Table
 from splitbrain.contracts.fault import Fault
-from splitbrain.contracts.option import STANDARD_NAMES, Option
+from splitbrain.contracts.option import Option
 from splitbrain.contracts.shared_options import NO_CHECK, RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.witness_keys import WitnessPlan
@@ -150,10 +150,6 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
         if problem is not None and name in self.substrates:
             raise Unsupported(problem)
 
-    def option_name(self, key: str) -> str:
-        """Return the documented name of the option that specs store under ``key``."""
-        return STANDARD_NAMES.get(key, key)
-
     def option_key(self, name: str) -> str:
         """Return the key under which specs store an option, given any of its names.
 
@@ -166,27 +162,41 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
         # Stored runs have the options of the bundled systems without their namespace.
         if short and system in self.systems:
             factory = self.systems[system]
-            if is_description(factory) and declares_option(factory, self.option_key(short)):
-                name = short
-        return next((key for key in STANDARD_NAMES if self.option_name(key) == name), name)
+            if is_description(factory) and declares_option(factory, short):
+                return short
+        return name
 
     def stored_options(self, options: Mapping[str, T]) -> dict[str, T]:
         """Return the options under the keys that specs store.
 
-        >>> builtin().stored_options({"attempts": 2, "keys": 3})
-        {'tries': 2, 'keys': 3}
+        >>> builtin().stored_options({"postgres.fsync": "off", "keys": 3})
+        {'fsync': 'off', 'keys': 3}
 
         Raises:
-            RequestError: an option is given under both of its names.
+            RequestError: an option is given under both of its names, or ``sim-version`` is outdated.
         """
+        options = _without_simulator_version(options)
         for name in options:
             if (key := self.option_key(name)) != name and key in options:
-                relation = "the same as" if "." in name else "an older name for"
                 raise RequestError(
-                    f"option '{key}' is {relation} '{name}', and both were given; "
+                    f"option '{key}' is the same as '{name}', and both were given; "
                     f"remove '{key}'"
                 )
         return {self.option_key(name): value for name, value in options.items()}
+
+
+def _without_simulator_version(options: Mapping[str, T]) -> dict[str, T]:
+    """Remove ``sim-version=5``, which the regression tests of earlier releases contain."""
+    remaining = dict(options)
+    version = remaining.pop("sim-version", 5)
+    if str(version) != "5":
+        raise RequestError(
+            f"option sim-version={version} is no longer supported, because there is only one "
+            "simulator. Remove the option, and confirm that the test still fails with its bug. If "
+            "your Python links SQLite statically, use the option sim-sqlite=false instead",
+            option="sim-version",
+        )
+    return remaining
 
 
 def builtin() -> Catalog:
@@ -488,8 +498,7 @@ def _make_service(
         elif (qualified := f"{made.name}.{name}") in declared:
             raise RequestError(f"unknown option {name!r}; did you mean {qualified}?")
         else:
-            known = [*map(catalog.option_name, declared)]
-            raise UnknownName("option", name, known, loaded=spec.load)
+            raise UnknownName("option", name, declared, loaded=spec.load)
     reject_foreign_options(options, made, catalog)
     return made
 

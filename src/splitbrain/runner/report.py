@@ -18,7 +18,6 @@ from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result
 from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.evidence import Evidence, HasPublishedBugs, call_explain
 from splitbrain.contracts.instrumented import instruments_of
-from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import op_timeout_of
 from splitbrain.errors import HostError, RequestError
 from splitbrain.harness.setup import LINK_DIAGNOSIS
@@ -208,7 +207,6 @@ def write_run_report(run: StoredRun, result: Result, parts: Parts, path: Path) -
     stored = _stored_data(run, result)
     data = msgspec.structs.replace(
         stored,
-        spec=with_option_names(run.spec, parts.catalog),
         events=mark_as_polled(run.events) if is_polled else run.events,
         answers=parts.workload.answers,
         replica_nodes=instruments_of(parts.system).replica_nodes,
@@ -246,12 +244,6 @@ def _stored_data(run: StoredRun, result: Result) -> ReportData:
             **_build_facts(run),
         },
     )
-
-
-def with_option_names(spec: TestSpec, catalog: Catalog) -> TestSpec:
-    """Return a spec for display, whose options have their documented names even with plugins."""
-    options = {catalog.option_name(key): value for key, value in spec.options.items()}
-    return msgspec.structs.replace(spec, options=options) if spec.load else spec
 
 
 def _next_commands(run: StoredRun, result: Result, parts: Parts) -> Mapping[str, str]:
@@ -351,7 +343,7 @@ def _facts(parts: Parts, faults: FaultSet, path: Path) -> Mapping[str, Any]:
         beyond_size(spec, frozenset().union(*nemesis_kinds.values()), model)
     )
     return {
-        "command": rerun_command(with_option_names(spec, parts.catalog), system, path),
+        "command": rerun_command(spec, system, path),
         "times": instruments_of(system).times(spec)
         or {"operation_timeout": op_timeout_of(system, spec)},
         "outside": outside_model,

@@ -51,12 +51,12 @@ def rerun_spec(
     if options == spec.options:
         options = dict(spec.options)  # keep their order
     notes = [
-        _file_note(catalog.option_name(name), spec.options.get(name), options.get(name))
+        _file_note(name, spec.options.get(name), options.get(name))
         for name in sorted({*earlier, *current} - given.keys())
         if options.get(name) != spec.options.get(name)
     ]
     notes += [
-        f"the run's option {catalog.option_name(name)}={own[name]} overrides the system file's "
+        f"the run's option {name}={own[name]} overrides the system file's "
         f"{value}; change it with --option"
         for name, value in current.items()
         if name not in given and own.get(name, value) != value != earlier.get(name)

@@ -16,9 +16,7 @@ from splitbrain.contracts.fault import (
     CLOCK_FAULTS,
     DATA_FAULTS,
     DISK_FAULTS,
-    STOPPING_FAULTS,
     Fault,
-    Limit,
     minority_kinds,
 )
 from splitbrain.contracts.instrumented import instruments_of
@@ -60,6 +58,7 @@ from splitbrain.nemesis.faults import ALL
 from splitbrain.nemesis.faults.clock import beyond_size
 from splitbrain.nemesis.packages import fault_packages
 from splitbrain.nemesis.triggers.events import DISK_CALL
+from splitbrain.results.legacy.specs import RENAMED_OPTIONS
 from splitbrain.results.runs import keep_names
 from splitbrain.runner import clients
 from splitbrain.runner import faults as requirements
@@ -80,13 +79,6 @@ from splitbrain.runner.trigger_points import TriggerSupport, trigger_options
 from splitbrain.substrates.clocks.client import ClockOptions
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.sim.knobs import SimOptions, clocks_ahead_ms
-from splitbrain.substrates.sim.python.options import (
-    FAILOVERS_VERSION,
-    REPEATED_WITNESS_READS_VERSION,
-    STRICT_LIMITS_VERSION,
-    WITNESS_KEYS_VERSION,
-    PythonOptions,
-)
 from splitbrain.systems.binaries import binaries_of, missing_binaries
 from splitbrain.systems.client_program.command import has_client_program
 from splitbrain.systems.client_program.operations import require_operations
@@ -210,11 +202,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         run_options.expected_log or (),
     )
     allowed_kinds = (available & frozenset(fault_model)) | possible_kinds
-    is_simulated_program = spec.is_simulated and capabilities_of(system).simulates_program
-    has_old_limits = (
-        is_simulated_program and PythonOptions.of(spec).sim_version < STRICT_LIMITS_VERSION
-    )
-    limited_kinds = _limited_kinds(fault_model, has_old_limits=has_old_limits)
+    limited_kinds = minority_kinds(fault_model)
     program = None
     if spec.sequences:
         triggers = TriggerSupport(spec, system, substrate, reasons)
@@ -238,7 +226,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     has_random_faults = bool(spec.nemesis) and not spec.sequences
     return Test(
         spec=spec,
-        workload=_avoiding_witness_keys(_for_simulator_version(workload, spec)),
+        workload=_avoiding_witness_keys(workload),
         system=system,
         start_system=start_system,
         substrate=substrate,
@@ -247,7 +235,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
             faults=faults,
             waiting=waiting,
             minority_kinds=limited_kinds & possible_kinds,
-            awaits_restarts=has_random_faults and not has_old_limits,
+            awaits_restarts=has_random_faults,
             program=program,
         ),
         faults=allowed_kinds,
@@ -261,42 +249,13 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         burst_size=run_options.burst_size,
         has_spare_clients=run_options.spare_clients,
         checks_restarts=run_options.strict_nodes and not spec.is_simulated,
-        checks_failovers=_checks_failovers(spec),
         comparison=comparison_plan(
             spec, system, catalog, leaves_fault_model=bool(outside_model)
         ),
-        ends_at_crash=is_simulated_program and PythonOptions.of(spec).sim_version >= 2,
+        ends_at_crash=spec.is_simulated and capabilities_of(system).simulates_program,
         log_failures=log_failures,
         start_client_proxy=start_client_proxy,
     )
-
-
-def _limited_kinds(
-    fault_model: Mapping[Fault, Limit], *, has_old_limits: bool
-) -> frozenset[Fault]:
-    """Return the faults that are confined to a minority. An older simulation confined fewer."""
-    kinds = minority_kinds(fault_model)
-    if has_old_limits:
-        return kinds & STOPPING_FAULTS
-    return kinds
-
-
-def _for_simulator_version(workload: Workload, spec: TestSpec) -> Workload:
-    """Remove the operations that an older simulation did not have, so that it repeats exactly."""
-    if not spec.is_simulated:
-        return workload
-    version = PythonOptions.of(spec).sim_version
-    if isinstance(workload.witness_keys, WitnessPlan) and version < WITNESS_KEYS_VERSION:
-        workload = msgspec.structs.replace(workload, witness_keys=None)
-    if (
-        isinstance(workload.witness_keys, WitnessPlan)
-        and version < REPEATED_WITNESS_READS_VERSION
-    ):
-        plan = msgspec.structs.replace(workload.witness_keys, repeats_reads=False)
-        workload = msgspec.structs.replace(workload, witness_keys=plan)
-    if workload.durability is not None and version < workload.durability.sim_version:
-        workload = msgspec.structs.replace(workload, durability=None)
-    return workload
 
 
 def _avoiding_witness_keys(workload: Workload) -> Workload:
@@ -340,28 +299,28 @@ def check_options(spec: TestSpec, catalog: Catalog) -> None:
     """Reject unknown options, invalid values, and simulation-only options on other substrates."""
     for name, value in spec.options.items():
         if name not in catalog.options:
-            known = [*map(catalog.option_name, catalog.options)]
-            if qualified := [each for each in known if each.partition(".")[2] == name]:
+            if qualified := [
+                each for each in catalog.options if each.partition(".")[2] == name
+            ]:
                 raise RequestError(
                     f"unknown option {name!r}; did you mean {' or '.join(qualified)}?"
                 )
-            raise UnknownName("option", name, known, loaded=spec.load)
-        catalog.options[name].check(catalog.option_name(name), value)
+            raise UnknownName(
+                "option",
+                name,
+                catalog.options,
+                loaded=spec.load,
+                suggestion=RENAMED_OPTIONS.get(name, ""),
+            )
+        catalog.options[name].check(name, value)
     clocks_ahead_ms(spec)
-    sim_only = sorted(SimOptions.declarations().keys() & spec.builtin_options.keys())
+    sim_only = sorted(SimOptions.declarations().keys() & spec.options.keys())
     if sim_only and not spec.is_simulated:
         raise Unsupported(
             f"option {sim_only[0]} configures simulated links or clocks, so it is not "
             f"supported on {spec.substrate}; remove the option or use --on sim",
             option=sim_only[0],
         )
-
-
-def _checks_failovers(spec: TestSpec) -> bool:
-    """Return false for an older simulation, which must keep its history."""
-    if not spec.is_simulated or RunOptions.of(spec).failover_seconds:
-        return True
-    return PythonOptions.of(spec).sim_version >= FAILOVERS_VERSION
 
 
 def _check_failover_time(spec: TestSpec, system: SystemUnderTest) -> None:
@@ -390,7 +349,7 @@ def _reject_misplaced_options(spec: TestSpec) -> None:
             "option election-seconds requires --endpoints, --compose or --container; remove the option",
             option="election-seconds",
         )
-    for name in spec.builtin_options:
+    for name in spec.options:
         owner = substrate_of_option(name)
         if owner not in (None, spec.substrate) and name in builtin().options:
             raise RequestError(f"option {name} requires --on {owner}", option=name)

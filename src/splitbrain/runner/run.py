@@ -69,7 +69,6 @@ from splitbrain.runner.marks import marks_of
 from splitbrain.runner.report import (
     cause_of,
     similar_to_first,
-    with_option_names,
     write_run_report,
 )
 from splitbrain.runner.resolve import resolve
@@ -526,9 +525,7 @@ class _Execution:
             entries=text.entries,
             operations=recording.operations,
             seconds=self._seconds,
-            repeat_command=rerun_command(
-                with_option_names(spec, self._catalog), parts.system, recording.path
-            )
+            repeat_command=rerun_command(spec, parts.system, recording.path)
             if has_command
             else "",
             cause=cause_of(recording, result, parts),

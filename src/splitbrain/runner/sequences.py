@@ -20,10 +20,7 @@ from splitbrain.nemesis.triggers.events import REQUESTS
 from splitbrain.nemesis.triggers.points import TriggerOptions
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.faults import Faults
-from splitbrain.substrates.sim.python.options import PythonOptions
 
-_UNNAMED_LEADER_VERSION = 4
-"""The first ``sim-version`` in which sequences name no leader if the system reports none."""
 _NOT_MAINTENANCE = frozenset(
     {"transfer", "restart", "upgrade", "change-members", "resize"}
     | {"add-store", "remove-store", "replace-store"}
@@ -144,8 +141,6 @@ def program_of(
         and any(sequence.crash_points for sequence in sequences.values()),
         why_impossible=why_impossible,
         minority_kinds=minority_kinds,
-        names_any_leader=spec.is_simulated
-        and PythonOptions.of(spec).sim_version < _UNNAMED_LEADER_VERSION,
     )
 
 
@@ -160,7 +155,7 @@ def reject_conflicts(spec: TestSpec) -> None:
         "option quiet": RotationOptions.of(spec).quiet,
         "option shapes": PartitionOptions.of(spec).shapes,
         "option at": TriggerOptions.of(spec).at,
-        "option trigger-points": TriggerOptions.of(spec).moments,
+        "option trigger-points": TriggerOptions.of(spec).trigger_points,
     }
     for name, is_set in conflicts.items():
         if is_set:

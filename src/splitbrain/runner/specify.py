@@ -14,7 +14,7 @@ from splitbrain.contracts.capabilities import client_nodes_of, takes_endpoints
 from splitbrain.contracts.durations import duration_as_number, unit_of_option
 from splitbrain.contracts.endpoint_hosts import addresses_in
 from splitbrain.contracts.instrumented import instruments_of
-from splitbrain.contracts.option import INTERNAL_NAMES, split_list, standard_options
+from splitbrain.contracts.option import INTERNAL_NAMES, split_list
 from splitbrain.contracts.services import Composite, services_of
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.contracts.shared_options import RunOptions
@@ -39,7 +39,6 @@ from splitbrain.substrates.docker.options import (
     require_compose_files,
 )
 from splitbrain.substrates.kubernetes.options import KubernetesOptions
-from splitbrain.substrates.sim.python.options import LATEST_VERSION, PythonOptions
 from splitbrain.substrates.ssh.hosts import choose_hosts
 from splitbrain.systems.client_program.command import with_declared_operations
 
@@ -119,9 +118,6 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     )
     reject_foreign_options(given_options, system, catalog)
     spec = with_checks(spec, system)
-    # Except in a hunt, minitikv keeps the histories of its documented seeds.
-    if values["operations"] is None and spec.system != "minitikv":
-        spec = with_simulator_version(spec)
     if _names_random_faults(values["faults"], system, catalog):
         given_names = (*faults_of(values["nemesis"]), *faults_of(values["faults"]))
         values["nemesis"], values["faults"] = ",".join(given_names), None
@@ -208,14 +204,6 @@ def _with_system(
     return spec, system
 
 
-def with_simulator_version(spec: TestSpec) -> TestSpec:
-    """Make a new simulation use the latest rules, unless it names a version."""
-    latest = PythonOptions.named(sim_version=LATEST_VERSION)
-    if not spec.is_simulated:
-        return spec
-    return msgspec.structs.replace(spec, options={**latest, **spec.options})
-
-
 def _names_random_faults(source: Any, system: SystemUnderTest, catalog: Catalog) -> bool:
     """Return whether ``--faults`` lists fault names like ``--nemesis``, instead of a schedule."""
     if not isinstance(source, str) or Path(source).is_file():
@@ -233,7 +221,7 @@ def _with_faults(
     """Apply ``--nemesis`` and ``--sequence``."""
     if not values["sequences"]:
         for name in SequenceOptions.declarations():
-            if name in spec.builtin_options:
+            if name in spec.options:
                 raise RequestError(
                     f"option {name} requires --sequence; remove the option", option=name
                 )
@@ -543,7 +531,7 @@ def _option_flags(spec: TestSpec, system: SystemUnderTest) -> list[str]:
     """Return the flags for the options that differ from their defaults."""
     default_options = with_checks(msgspec.structs.replace(spec, options={}), system).options
     parts = []
-    for name, value in sorted(standard_options(spec).items()):
+    for name, value in sorted(spec.options.items()):
         if name in INTERNAL_NAMES and not _affects_the_run(name, value):
             continue
         if name not in default_options or default_options[name] != value:

@@ -235,7 +235,7 @@ def trigger_options(
             raise RequestError(reason)
     if support.has_own_points:
         return TriggerPointOptions(
-            share=options.moments or 0.0, moments=options.points or support.own_points
+            share=options.trigger_points or 0.0, moments=options.points or support.own_points
         )
     if options.share and not options.points:
         reason = (
@@ -249,7 +249,7 @@ def trigger_options(
         share=options.share,
         moments=options.points,
         are_events=bool(requested),
-        provokes=options.moments != 1,
+        provokes=options.trigger_points != 1,
         needs_disk=any(Event.parse(point).is_disk_call for point in requested),
         needs_calls=any(map(is_request, requested)),
     )

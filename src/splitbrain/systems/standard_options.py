@@ -10,9 +10,14 @@ class StandardOptions(ConsistencyOptions, DriverOptions, LeaseOptions):
     """The built-in options that affect a system's clients or its guarantees.
 
     Read them as in ``StandardOptions.of(spec).read_from``. They include ``isolation``,
-    ``read_from``, ``promise`` (the option ``guarantee``), ``driver_retries`` and ``lease_s``. See
+    ``read_from``, ``guarantee``, ``driver_retries`` and ``lease_s``. See
     ``splitbrain list options`` for their values.
     """
+
+    @property
+    def promise(self) -> str:
+        """The option ``guarantee``."""
+        return self.guarantee
 
     @property
     def targets(self) -> tuple[str, ...]:

@@ -105,7 +105,7 @@ CONTENDED: Final = "contended"
 
 
 class CasOptions(Options, owner="workloads"):
-    tries: int = option(
+    attempts: int = option(
         10,
         "Maximum number of compare-and-swap attempts for one update.",
         between=(1, NUMBER_MAX),

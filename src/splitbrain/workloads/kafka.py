@@ -94,7 +94,6 @@ def kafka(spec: TestSpec) -> Workload:
             accesses=_accesses,
             catch_up_s=DurabilityOptions.of(spec).catch_up_seconds,
             has_stale_reads=False,  # a lagging node returns fewer messages, but skips none
-            sim_version=3,
         ),
     )
 

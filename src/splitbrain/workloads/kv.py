@@ -99,7 +99,7 @@ def kv(spec: TestSpec) -> Workload:
     produced each value that is read. Each key is checked separately.
     """
     options = KvOptions.of(spec)
-    reads, tries = options.read_share, options.tries
+    reads, tries = options.read_share, options.attempts
     functions, methods = _supported(OperationOptions.of(spec).client_operations)
     changes = [f for f in _CHANGES if f in functions]
 

@@ -109,7 +109,7 @@ def listing(spec: TestSpec) -> Workload:
     listing has shown must also appear in all later ones, even if it has not been acknowledged.
     """
     options = ObjectStoreOptions.of(spec)
-    is_requested = ConsistencyOptions.given(spec).promise is not None
+    is_requested = ConsistencyOptions.given(spec).guarantee is not None
     linearizable = is_linearizable(spec) and is_requested
     plan = request_plan(spec, (*_FUNCTIONS, *_PARAMETERS, *_SPECIAL_CASES), {}, _UNUSED)
     workload = Workload(

@@ -36,7 +36,6 @@ from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import ClientState, Workload
 from splitbrain.env.random import Stream
-from splitbrain.substrates.sim.python.options import PythonOptions
 from splitbrain.workloads.clients import KvClient
 from splitbrain.workloads.durability import DurabilityOptions, single_key, with_durability
 from splitbrain.workloads.keys import (
@@ -61,8 +60,6 @@ OPTIONS = RegisterOptions.declarations()
 
 _WITNESS_VALUE: Final = 127
 """It fits in a signed byte, because a store may support only the small values of a short run."""
-_LONGER_WAIT_VERSION: Final = 3
-"""The first version in which a simulation waits for the lag that its options allow."""
 
 
 def register(spec: TestSpec) -> Workload:
@@ -91,7 +88,7 @@ def register(spec: TestSpec) -> Workload:
         methods=("get", "put"),
     )
     default = spec.level if spec.level in ("eventual", READ_AFTER_WRITE) else "linearizable"
-    promise = RegisterOptions.given(spec).promise or default
+    promise = RegisterOptions.given(spec).guarantee or default
     witness = write_and_read("write", _WITNESS_VALUE, _WITNESS_VALUE)
     if promise == READ_AFTER_WRITE:
         workload = msgspec.structs.replace(
@@ -106,16 +103,14 @@ def register(spec: TestSpec) -> Workload:
     settle_s = options.converge_seconds
     if default == "eventual" and RegisterOptions.given(spec).converge_seconds is None:
         settle_s = DurabilityOptions.of(spec).catch_up_seconds  # the system promises no bound
-    early_s, final_wait_s = settle_s, 0.0
-    if not spec.is_simulated or PythonOptions.of(spec).sim_version >= _LONGER_WAIT_VERSION:
-        if RegisterOptions.given(spec).converge_seconds is None:
-            catch_up_s = DurabilityOptions.given(spec).catch_up_seconds
-            settle_s = max(settle_s, bound_s or 0.0, catch_up_s or 0.0)
-        final_wait_s = settle_s
+    early_s = settle_s
+    if RegisterOptions.given(spec).converge_seconds is None:
+        catch_up_s = DurabilityOptions.given(spec).catch_up_seconds
+        settle_s = max(settle_s, bound_s or 0.0, catch_up_s or 0.0)
     workload = msgspec.structs.replace(
         workload,
         final_generator=FinalReadsByAll(wait_ns=int(settle_s * 1e9)),
-        final_wait_s=final_wait_s,
+        final_wait_s=settle_s,
         final_reads="every-node",
         checkers={
             "staleness": StalenessChecker(bound_s=bound_s),

@@ -70,7 +70,7 @@ def set_workload(spec: TestSpec) -> Workload:
     false.
     """
     options = SetOptions.of(spec)
-    reads, tries = options.read_share, options.tries
+    reads, tries = options.read_share, options.attempts
     linearizable = SetOptions.given(spec).linearizable
     if linearizable is None:
         linearizable = spec.level != "eventual"

@@ -27,7 +27,7 @@ from splitbrain.workloads.keys import KeyCount
 
 class UniqueIdsOptions(CasOptions, KeyCount):
     keys = 8
-    tries = 20
+    attempts = 20
 
 
 OPTIONS = UniqueIdsOptions.declarations()
@@ -66,7 +66,7 @@ def unique_ids(spec: TestSpec) -> Workload:
     counters that are incremented with compare-and-swap.
     """
     options = UniqueIdsOptions.of(spec)
-    counters, tries = options.keys, options.tries
+    counters, tries = options.keys, options.attempts
     return Workload(
         name="unique-ids",
         vocabulary="kv",

@@ -19,7 +19,6 @@ from splitbrain.contracts.workload import ClientState, Workload
 from splitbrain.errors import RequestError
 from splitbrain.harness.generator.threads import each_thread, reserve
 from splitbrain.history.op import Op
-from splitbrain.substrates.sim.python.options import PythonOptions
 from splitbrain.workloads.durability import DurabilityOptions
 from splitbrain.workloads.keys import KeyCount
 from splitbrain.workloads.watch_client import NO_EVENTS, NO_WRITE_MANY, WatchClient
@@ -45,8 +44,6 @@ OPTIONS = WatchOptions.declarations()
 _WRITES_PER_KEY: Final = 6
 _DELETE_SHARE: Final = 0.4
 _MANY_SHARE: Final = 0.3
-_NEW_SESSIONS_VERSION: Final = 3
-"""The first ``sim-version`` in which an interrupted watch resumes with a new session."""
 _STEADY_FACTOR: Final = 20
 _STARTS: Final = ("now", "now", 0, 0, 1, 2, 5, 20, 100, 500)
 """Where a new watch begins: now, or this many known revisions before the next one."""
@@ -175,9 +172,6 @@ def watch(spec: TestSpec) -> Workload:
     # The level is not meant for watches unless the system supports them.
     checker = WatchChecker((spec.vocabulary == "watch" and spec.level) or "ordered")
     writes = Writes(tuple(map(_Key, range(options.keys))), options.keys)
-    is_older_simulation = (
-        spec.is_simulated and PythonOptions.of(spec).sim_version < _NEW_SESSIONS_VERSION
-    )
     functions: tuple[str, ...] = ("write", "delete", "poll")
     if options.reconnect_share > 0:
         functions += ("resume",)
@@ -190,7 +184,6 @@ def watch(spec: TestSpec) -> Workload:
             WatchClient,
             atomic=checker.guarantee == "atomic",
             catch_up_s=catch_up_s,
-            renews_sessions=not is_older_simulation,
             awaits_resumption=not spec.is_simulated,  # simulated seeds keep their histories
         ),
         checkers={"watch": checker},

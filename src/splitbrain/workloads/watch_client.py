@@ -140,8 +140,6 @@ class WatchClient(SessionClient):
     Args:
         atomic: whether a batch contains all events of its revisions.
         catch_up_s: the time limit of the ``catch-up`` operation.
-        renews_sessions: whether to replace a session after interrupting its watch. It might
-            otherwise take the response to an abandoned request for that of the next one.
         awaits_resumption: whether ``resume`` waits longer than a poll for its first response.
     """
 
@@ -151,13 +149,11 @@ class WatchClient(SessionClient):
         *,
         atomic: bool,
         catch_up_s: float,
-        renews_sessions: bool = True,
         awaits_resumption: bool = True,
     ) -> None:
         super().__init__(opener)
         self._atomic = atomic
         self._catch_up_s = catch_up_s
-        self._renews_sessions = renews_sessions
         self._resume_s = _RESUME_S if awaits_resumption else _POLL_S
         self._shared = _Shared()
         self._node = ""
@@ -184,7 +180,8 @@ class WatchClient(SessionClient):
         if op.f in ("watch", "resume"):
             is_interrupted = self._stream is not None
             await self._disconnect()
-            if is_interrupted and self._renews_sessions:
+            if is_interrupted:
+                # It might take the response to an abandoned request for that of the next one.
                 await self._drop_session()
         elif op.f not in ("poll", "catch-up"):
             raise HarnessError(f"unknown operation {op.f!r} in the watch workload")

@@ -12,7 +12,6 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.resolve import resolve
-from splitbrain.substrates.sim.python.options import LATEST_VERSION
 from tests.runs import run_in_memory
 
 CATALOG = catalogs.builtin()
@@ -39,8 +38,8 @@ def test_races_get_a_quarter_of_the_cpu_time_and_soon_cover_their_settings():
     assert {spec.workload for spec in specs[:2]} == {"append", "bank"}
     assert {spec.options["commit-path"] for spec in specs} >= {"2pc", "async", "group"}
     assert {name for spec in specs for name in spec.nemesis} >= {"kill", "gc", "client-net"}
-    fixed = ("replicas", "lock-ttl-ms", "sim-version")
-    assert {tuple(map(spec.options.get, fixed)) for spec in specs} == {(1, 77, LATEST_VERSION)}
+    fixed = ("replicas", "lock-ttl-ms")
+    assert {tuple(map(spec.options.get, fixed)) for spec in specs} == {(1, 77)}
 
 
 def test_races_keep_to_the_settings_of_the_user():
@@ -82,7 +81,7 @@ def test_a_hunt_from_outside_uses_nothing_internal():
         assert test.workload.checkers.keys().isdisjoint(
             {"replicas", "timestamps", "invariants"}
         )
-        assert spec.options.keys().isdisjoint({"at", "moments"})
+        assert spec.options.keys().isdisjoint({"at", "trigger-points"})
         assert {"failpoint", "client-pause", "client-drop"}.isdisjoint(spec.nemesis)
 
 

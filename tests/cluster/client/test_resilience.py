@@ -231,7 +231,7 @@ FOLLOWER = {"read-from": "follower"}
     [
         ({"breaker": "none", "breaker-share": 0.3}, "requires breaker=share, but breaker is none"),
         ({"breaker": "none", "health-s": 1}, "no effect with breaker=none"),
-        ({"retry": "none", "retry-tries": 5}, "no effect with retry=none"),
+        ({"retry": "none", "retry-attempts": 5}, "no effect with retry=none"),
         ({"retry-base-s": 5, "retry-cap-s": 1}, "exceeds the maximum delay (1 s)"),
         ({"call-timeout": 3}, "exceeds op-timeout, which is 2 s"),
         ({"balancer": "latency"}, "all reads go to the leader"),
@@ -249,7 +249,7 @@ def test_conflicting_options_are_rejected(options, message):
 
 
 def test_compatible_options_are_accepted():
-    options = {"retry": "none", "retry-tries": 1, "call-timeout": 0.8, "breaker": "share"}
+    options = {"retry": "none", "retry-attempts": 1, "call-timeout": 0.8, "breaker": "share"}
     options |= {"breaker-share": 0.3, "health-s": 1, "balancer": "weighted", **FOLLOWER}
     options["balancer-weights"] = "n1=5,n2=0.5"
     check_client_options(TestSpec(workload="append", vocabulary="txn", options=options), 2.0)

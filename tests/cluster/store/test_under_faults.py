@@ -81,6 +81,7 @@ def test_a_leader_that_applies_late_misses_nothing_that_followers_have_served(sp
     time_limit=25,
     nemesis="partition,kill,power,pause,clock,network,transfer,split,merge,move-peer,gc,pd-transfer",
     options={
+        "check-durability": False,  # witness keys would shift the schedule that showed the bug
         "commit-path": "1pc",
         "lease-reads": True,
         "link-jitter-ms": 60,

@@ -41,7 +41,7 @@ def test_etcd_is_valid_while_a_member_is_partitioned(tool: DockerTool, tmp_path:
     completed = tool.call(
         "run", "register", "--system", "etcd", "--on", "docker", "--nodes", 3, "--json", "--seed", 1,
         "--faults", tmp_path / "faults.jsonl", "--time-limit", 6,
-        "--option", "answered-share=0",
+        "--option", "min-response-fraction=0",
     )  # fmt: skip
     result = json.loads(completed.stdout)
     assert (completed.returncode, result["verdict"]) == (0, "valid"), result["summary"]

@@ -53,7 +53,7 @@ def run(lab, store: Path, *options: str) -> dict:
 )
 def test_a_correct_cluster_is_valid_under_faults(ssh_home, tmp_path, options) -> None:
     # Nodes respond slowly while the machine is running other tests.
-    relaxed_availability = "--option", "answered-share=0.5"
+    relaxed_availability = "--option", "min-response-fraction=0.5"
     result = run(ssh_home, tmp_path / "store", *options, "--seed", "1", *relaxed_availability)
     assert result["verdict"] == "valid", result["summary"]
     assert result["faults"]

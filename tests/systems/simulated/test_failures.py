@@ -65,9 +65,7 @@ def test_a_failed_assertion_in_the_background_is_reported(function):
     assert "in_thread" in str(result)
 
 
-@pytest.mark.parametrize(
-    "options", [{"strict-nodes": False}, {"expected-log": "damaged"}, {"sim-version": 1}]
-)
+@pytest.mark.parametrize("options", [{"strict-nodes": False}, {"expected-log": "damaged"}])
 def test_a_logged_failure_can_be_tolerated(options):
     assert run(Failing("in_thread"), {"strict-nodes": True, **options}).valid
 
@@ -78,7 +76,6 @@ def test_a_crash_ends_the_run():
     assert result.seconds < 2
     assert not result.interrupted
     assert "pickle" not in str(result.exceptions)
-    assert run(Failing("by_exit"), {"sim-version": 1}, time_limit=3).seconds > 3
 
 
 def test_a_system_can_declare_its_level_by_an_alias():

@@ -49,7 +49,6 @@ from msgspec import Meta
 
 from splitbrain.contracts.documents import TomlPath, line_index, line_of
 from splitbrain.contracts.durations import duration_as_number
-from splitbrain.contracts.option import STANDARD_NAMES
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS, Amount, StrTuple, convert
 from splitbrain.env.nesting import parse_toml
 from splitbrain.errors import RequestError, UnknownName
@@ -350,9 +349,6 @@ class _Reader:
             name = f"#{number + 1}"
         problem_count = len(self.problems)
         own_values = self._read_table(raw, table_path, name)
-        if "options" in defaults and not own_values.get("load", defaults.get("load")):
-            inherited = _inherited_options(defaults["options"], own_values.get("options", {}))
-            defaults = {**defaults, "options": inherited}
         for key in ("options", "accept"):
             if key in own_values and key in defaults:
                 own_values[key] = _merge(defaults[key], own_values[key])
@@ -461,16 +457,6 @@ def _is_printable(name: str) -> bool:
         or char in "\ufffe\uffff"  # not allowed in XML
         for char in name
     )
-
-
-def _inherited_options(defaults: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the default options, except those that a scenario sets under their other name."""
-    overridden = {STANDARD_NAMES.get(name, name) for name in own}
-    return {
-        name: value
-        for name, value in defaults.items()
-        if name in own or STANDARD_NAMES.get(name, name) not in overridden
-    }
 
 
 def _merge(default: Any, own_value: Any) -> Any:

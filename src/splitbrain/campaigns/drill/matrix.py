@@ -29,7 +29,7 @@ from splitbrain.campaigns.drill.form import (
     ScenarioForm,
     read_form,
 )
-from splitbrain.contracts.option import STANDARD_NAMES, split_list
+from splitbrain.contracts.option import split_list
 from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.substrate_traits import traits_of
@@ -46,7 +46,6 @@ from splitbrain.results.drill.record import Expect
 from splitbrain.results.text import join_lines
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.catalog import Catalog
-from splitbrain.runner.report import with_option_names
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.specify import make_spec, require_platform_for, rerun_command
 from splitbrain.systems.endpoints import Endpoint
@@ -111,7 +110,7 @@ class Catalogs:
         """Return the command line that repeats the run in ``directory``."""
         catalog = self.of(spec.load)
         system = catalogs.make_system(spec, catalog)
-        return rerun_command(with_option_names(spec, catalog), system, directory)
+        return rerun_command(spec, system, directory)
 
 
 def shipped(kind: str = "drills") -> Mapping[str, str]:
@@ -326,10 +325,8 @@ def _offending_key(form: ScenarioForm, error: SplitbrainError) -> str:
         key = f"options.{error.name}"
         return key if key in form.key_lines else _KEY_OF_KIND.get(error.kind, "")
     if error.option:
-        # The error has the option's standard name, but the file may use an older one.
-        old_names = [old for old, new in STANDARD_NAMES.items() if new == error.option]
-        keys = (f"options.{name}" for name in (error.option, *old_names))
-        return next((key for key in keys if key in form.key_lines), "options")
+        key = f"options.{error.option}"
+        return key if key in form.key_lines else "options"
     if error.setting:
         return str(error.setting)
     if isinstance(error, MalformedFile):

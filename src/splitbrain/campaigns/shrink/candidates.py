@@ -308,7 +308,7 @@ class Candidates:
                 spec=without_options(spec, names), topic="settings", change="without settings"
             )
         for name in names:
-            setting = f"{self._promises.catalog.option_name(name)}={spec.options[name]}"
+            setting = f"{name}={spec.options[name]}"
             yield Candidate(
                 spec=without_options(spec, [name]),
                 topic="settings",

@@ -75,6 +75,7 @@ def shrink_spec(
     *,
     seconds: float,
     progress: Callable[[Shrunk], None] | None = None,
+    tries_other_seeds: bool = False,
 ) -> Shrunk:
     """Return the smallest simulated test found that still produces this kind of anomaly.
 
@@ -82,6 +83,7 @@ def shrink_spec(
         spec: the spec of a run that produced the anomaly.
         seconds: the CPU time limit. When it is reached, the smallest test so far is returned.
         progress: called after each attempt with the smallest test so far.
+        tries_other_seeds: whether to search for a failing seed if the spec's own seed passes.
 
     Raises:
         CannotError: the original spec does not reproduce the anomaly.
@@ -95,7 +97,8 @@ def shrink_spec(
             raise RequestError("the smaller test exceeds what the system promises to withstand")
         return run(candidate, catalog, store=None)
 
-    return Search(kind, run_test, seconds, progress).shrink(spec)
+    search = Search(kind, run_test, seconds, progress)
+    return search.shrink(spec, tries_other_seeds=tries_other_seeds)
 
 
 def write_small_run(
@@ -282,7 +285,6 @@ def with_test(
         system,
         kind,
         str(finished),
-        catalog=catalog,
         rate=rate,
         is_invalid=finished.invalid,
         identity=identity,

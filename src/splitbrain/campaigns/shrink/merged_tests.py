@@ -53,7 +53,6 @@ def _test_of(finding: Finding, catalog_of: Callable[[tuple[str, ...]], Catalog])
         make_system(spec, catalog),
         finding.kind,
         finding.sentence,
-        catalog=catalog,
         rate=rate,
         is_invalid=bool(finding.kinds),
         identity=finding.pattern,

@@ -35,7 +35,7 @@ from splitbrain.workloads.txn_micros import MicroOptions
 _BOOKKEEPING = frozenset(
     {
         **RunOptions.named(
-            answered_share=0,
+            min_response_fraction=0,
             unproven_share=0,
             check_seconds=0,
             recovery_seconds=0,
@@ -48,7 +48,7 @@ _BOOKKEEPING = frozenset(
 RANDOM_FAULT_OPTIONS = frozenset(
     {
         **PartitionOptions.named(shapes=""),
-        **TriggerOptions.named(at="", moments=0),
+        **TriggerOptions.named(at="", trigger_points=0),
         **RotationOptions.named(rotation="", targets="", quiet=0),
     }
 )

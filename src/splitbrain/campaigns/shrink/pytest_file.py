@@ -20,7 +20,6 @@ from splitbrain.results.findings.confidence import CONFIDENCE, Counts, passes_ne
 from splitbrain.results.findings.decision import ORIGINAL_PASSES
 from splitbrain.results.findings.identity import Identity
 from splitbrain.results.text import without_verdict
-from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.request import ARGUMENTS
 from splitbrain.runner.schedule import schedule_of_rows
 from splitbrain.runner.specify import with_checks
@@ -45,7 +44,6 @@ def python_test(
     kind: str,
     verdict: str,
     *,
-    catalog: Catalog | None = None,
     rate: Counts | None = None,
     seeded: bool = True,
     is_invalid: bool = True,
@@ -59,7 +57,6 @@ def python_test(
         spec: a test that produces the anomaly.
         kind: the anomaly kind, from which the test's name is derived.
         verdict: the whole text of the verdict, which becomes the docstring.
-        catalog: the catalog with the spec's plugins, which determines the names of options.
         rate: how often the test has failed, which for a simulation counts only other seeds.
         seeded: whether the test uses the spec's seed, instead of a new one for each run.
         is_invalid: whether the verdict is invalid, instead of unknown.
@@ -77,7 +74,7 @@ def python_test(
             arguments += _names(field, list(names))
         arguments += [
             *rule,
-            *_arguments(test, settings_of(test, system, catalog), seeded=seeded),
+            *_arguments(test, settings_of(test, system), seeded=seeded),
         ]
         indented = (f"        {line}" for line in arguments)
         return [f"    # {comment}", "    splitbrain_verify(", *indented, "    )"]
@@ -149,9 +146,7 @@ def _arguments(spec: TestSpec, settings: Mapping[str, Any], *, seeded: bool) -> 
         yield from _table("operations", map(_operation_row, spec.operations))
 
 
-def settings_of(
-    spec: TestSpec, system: SystemUnderTest, catalog: Catalog | None = None
-) -> Mapping[str, Any]:
+def settings_of(spec: TestSpec, system: SystemUnderTest) -> Mapping[str, Any]:
     """Return the ``splitbrain.run`` arguments for a spec, except its script and seed."""
     added_nodes = instruments_of(system).further_nodes(spec)
     default_options = with_checks(msgspec.structs.replace(spec, options={}), system).options
@@ -169,7 +164,7 @@ def settings_of(
         "nemesis_interval": spec.nemesis_interval_s,
         "bugs": spec.bugs,
         "options": {
-            catalog.option_name(name) if catalog else name: value
+            name: value
             for name, value in spec.options.items()
             if name not in default_options or default_options[name] != value
         },

@@ -62,14 +62,14 @@ _BRIEF_FRACTION = 0.15
 """The fraction of the time limit that ``run_briefly`` allows a step."""
 _DEFAULT = TestSpec(workload="")
 _KEPT_OPTIONS = (
-    *RunOptions.named(check=None, answered_share=None),
+    *RunOptions.named(check=None, min_response_fraction=None),
     *OutsideOptions.named(outside=None),
-    *PythonOptions.named(sim_version=None, sim_preload=None, sim_stalls=None),
+    *PythonOptions.named(sim_sqlite=None, sim_preload=None, sim_stalls=None),
 )
 """Options that are never removed.
 
-Without ``check``, the anomaly might go undetected. Without ``answered_share``, the test might have
-no verdict once the bug is fixed.
+Without ``check``, the anomaly might go undetected. Without ``min_response_fraction``, the test
+might have no verdict once the bug is fixed.
 """
 _RETRY_S = 3.0
 """How long to try other seeds after a change that affects every message."""
@@ -123,9 +123,9 @@ class Search:
         size = size_of(self.run, self.spec)
         return replace(size, tries=self._attempt_count, seconds=self.elapsed_s)
 
-    def shrink(self, spec: TestSpec) -> Shrunk:
+    def shrink(self, spec: TestSpec, *, tries_other_seeds: bool = False) -> Shrunk:
         """Return the smallest test found within the time limit."""
-        self.repeat(spec)
+        self.repeat(spec, tries_other_seeds=tries_other_seeds)
         if spec.sequences:
             self.run_briefly(self.drop_plays, fraction=0.5)
         if not self.use_script():
@@ -150,13 +150,16 @@ class Search:
 
     # --- runs -------------------------------------------------------------------------------------
 
-    def repeat(self, spec: TestSpec) -> None:
+    def repeat(self, spec: TestSpec, *, tries_other_seeds: bool = False) -> None:
         """Rerun the original test to confirm that it reproduces the anomaly.
 
         Raises:
             CannotError: the anomaly did not occur.
         """
         run = self.failing_run(spec)
+        while run is None and tries_other_seeds and not self.time_is_over():
+            spec = replace(spec, seed=spec.seed + 1)
+            run = self.failing_run(spec)
         if run is None:
             raise CannotError(
                 f"cannot shrink the run: the {self._kind} anomaly did not occur when the run "
@@ -250,10 +253,7 @@ class Search:
                 self.try_spec(shorter)
             return True
 
-        has_stalls = (
-            self.spec.system != "minitikv" and PythonOptions.of(self.spec).sim_version > 1
-        )
-        if not has_stalls or keeps(()):
+        if self.spec.system == "minitikv" or keeps(()):
             return
         stalls = stalls_before(self.run.events, self.anomaly_end_ns())
         sites = tuple(dict.fromkeys(stall["site"] for stall in stalls))

@@ -70,7 +70,14 @@ def shrink_subject(
             )
         return small
     if first.invalid:
-        shrunk = shrink_spec(first.spec, kind, catalog, seconds=seconds, progress=progress)
+        shrunk = shrink_spec(
+            first.spec,
+            kind,
+            catalog,
+            seconds=seconds,
+            progress=progress,
+            tries_other_seeds=subject.run.has_older_simulator,
+        )
     else:  # a script does not wait for a stuck cluster
         investigation = Investigation(
             first,

@@ -52,6 +52,7 @@ _REASONS: Final[dict[Reason, str]] = {
     "old-build-passes": "the old build does not show the finding either",
     "error": "the test does not run",
     "interrupted": "the verification was interrupted",
+    "older-simulator": "the test passes, but only an older simulator has shown it to fail",
     "changed-calls": "the attempt passes, but the application's calls have changed",
 }
 
@@ -94,6 +95,7 @@ class _Plan(msgspec.Struct, frozen=True, kw_only=True):
         original_directory: the run from which this one was shrunk.
         original: the new build with the test of that run, if it still exists.
         same_tests: the builds whose failure rate is that of the stored test.
+        has_older_simulator: whether the test may no longer fail with its bug.
     """
 
     directory: Path
@@ -104,6 +106,7 @@ class _Plan(msgspec.Struct, frozen=True, kw_only=True):
     original: Build | None = None
     same_tests: tuple[Build, ...]
     is_simulated: bool = False
+    has_older_simulator: bool = False
 
 
 def verify(request: VerifyRequest, display: Display) -> VerifyOutput:
@@ -174,6 +177,8 @@ def _verify_test(
         reason = verification.run(request.seconds, is_interrupted)
         recorded = _save(plan, verification, display)
     output = _output(plan, verification, reason, recorded, time.monotonic() - began_s)
+    if plan.has_older_simulator and not plan.old and verification.answer == "gone":
+        return _as_unknown(output, "older-simulator")
     if passes:
         limit = (
             f"{plan.directory} has no measured failure rate, so {passes} passes of it suffice"
@@ -194,8 +199,12 @@ def _with_changed_calls(output: VerifyOutput, build: AttemptBuild) -> VerifyOutp
         return replace(output, limits=(limit,))
     if output.verdict != "gone":
         return output
-    summary = f"CANNOT TELL: {_REASONS['changed-calls']}"
-    return replace(output, verdict="unknown", reason="changed-calls", summary=summary)
+    return _as_unknown(output, "changed-calls")
+
+
+def _as_unknown(output: VerifyOutput, reason: Reason) -> VerifyOutput:
+    summary = f"CANNOT TELL: {_REASONS[reason]}"
+    return replace(output, verdict="unknown", reason=reason, summary=summary)
 
 
 def _is_measured(plan: _Plan, runs_min: int, counts: Counts) -> bool:
@@ -273,6 +282,7 @@ def _run_plan(
         original=original_build,
         same_tests=tuple(same_tests),
         is_simulated=stored.is_simulated,
+        has_older_simulator=subject.run.has_older_simulator,
     )
 
 

@@ -5,12 +5,12 @@ written again before it is next read. A run therefore also writes a few *witness
 other operation uses, and reads them at the end. (They are unrelated to ``check --witness``, which
 prints a linearization order.)
 
-A witness key counts only if its single write was acknowledged and read back, and nothing ever
-changes it. Any other value in a final read is therefore an anomaly if reads must be current. It is
-a stale read if a repeated read on that node returns the value, and a loss otherwise. If replicas may
-lag, the key is lost only if every node kept returning another value for ``catch-up-seconds``. If a
-temporary error left a run with crashes without any witness key, its verdict is unknown. A system in
-which keys expire without any fault has no witness keys.
+A witness key counts only if its write was acknowledged, the system has shown that it can store that
+key, and nothing changes it. Any other value in a final read is therefore an anomaly if reads must be
+current. It is a stale read if a repeated read on that node returns the value, and a loss otherwise.
+If replicas may lag, the key is lost only if every node kept returning another value for
+``catch-up-seconds``. If a temporary error left a run with crashes without any witness key, its
+verdict is unknown. A system in which keys expire without any fault has no witness keys.
 
 These writes and reads are not operations of the history, so they cannot earn a verdict. The
 history's end marker contains a ``WitnessRecord`` instead.
@@ -55,10 +55,11 @@ class WitnessRead(msgspec.Struct, frozen=True):
 
 
 class Witness(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """A witness key whose write was acknowledged and read back.
+    """A witness key whose write was acknowledged.
 
     Attributes:
         node, written_ns: where and when it was acknowledged.
+        was_read_back: if false, no read ever returned the value, but one did after a second write.
         is_found: whether a final read returned the written value.
         misses: the last read of each node that returned something else.
         waited_s: how long the reads were repeated.
@@ -70,6 +71,7 @@ class Witness(msgspec.Struct, kw_only=True, omit_defaults=True):
     key: int
     node: str
     written_ns: int
+    was_read_back: bool = True
     is_found: bool = False
     misses: list[WitnessRead] = []
     waited_s: float = 0.0
@@ -219,7 +221,9 @@ def _loss(record: WitnessRecord, witness: Witness, lost_count: int, end: Op) -> 
     reason = "no operation changed that key"
     if record.catch_up_s is not None:
         reason += f", and no node returned its value for {record.catch_up_s:g} s"
-    if len(record.written) > 1:
+    if not witness.was_read_back:
+        reason += "; a second write to that key could be read"
+    elif len(record.written) > 1:
         reason += f"; {lost_count} of {len(record.written)} such keys are lost"
     steps = [*_write_and_miss(witness, end), because(reason)]
     hint = "if the system may lose or reuse keys, run with --option check-durability=false"
@@ -244,7 +248,8 @@ def _write_and_miss(witness: Witness, end: Op) -> list[Step]:
     write_text = (
         f"{witness.node} acknowledged a write to key {witness.key}, before the first fault"
     )
+    reader = "the final read" if witness.was_read_back else "a read"
     return [
         Step(end.index, witness.written_ns, write_text),
-        Step(end.index, read.time_ns, f"the final read on {read.node} {read.returned}"),
+        Step(end.index, read.time_ns, f"{reader} on {read.node} {read.returned}"),
     ]

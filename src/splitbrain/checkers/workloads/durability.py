@@ -240,7 +240,6 @@ class Durability(msgspec.Struct, frozen=True, kw_only=True):
         name_key: formats a key for messages, such as "key 3".
         key_noun: what a key identifies, or the first part of a key that is a tuple.
         has_stale_reads: whether a read before the final ones may skip writes because of lag.
-        sim_version: the first ``sim-version`` in which a simulation repeats the final reads.
     """
 
     data_type: DataType
@@ -251,7 +250,6 @@ class Durability(msgspec.Struct, frozen=True, kw_only=True):
     name_key: Callable[[Any], str] = "key {}".format
     key_noun: str = "key"
     has_stale_reads: bool = True
-    sim_version: int = 1
 
 
 class FinalRead(msgspec.Struct, frozen=True):

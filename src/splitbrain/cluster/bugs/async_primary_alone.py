@@ -35,7 +35,7 @@ class PrimaryAlone(CountedBug, Resolver):
             "lock-ttl-ms": 20,
             "split-keys": 4,
             "sim-jitter-ms": 60,
-            "answered-share": 0.3,
+            "min-response-fraction": 0.3,
         },
         spec={"time_limit_s": 10.0},
         share=20,

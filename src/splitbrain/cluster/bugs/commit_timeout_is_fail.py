@@ -29,7 +29,7 @@ class CommitTimeoutIsFail(CountedBug, Committer):
         nemesis=("kill",),
         harmless=("clock",),
         needs_fault=True,
-        options={"sim-fsync-ms": 30, "answered-share": 0.5},
+        options={"sim-fsync-ms": 30, "min-response-fraction": 0.5},
         spec={"time_limit_s": 30.0},
         share=10,
     )

@@ -36,7 +36,7 @@ class MinCommitTsIgnored(MvccBug):
             at(6, "stop-client-pause", "held"),
         ),
         needs_fault=True,
-        options={"answered-share": 0.4},
+        options={"min-response-fraction": 0.4},
         spec={"nodes": ("n1", "n2", "n3"), "time_limit_s": 8.0},
         share=20,
     )

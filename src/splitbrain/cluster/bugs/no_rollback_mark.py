@@ -27,7 +27,7 @@ class NoRollbackMark(MvccBug):
             "split-keys": 4,
             "sim-jitter-ms": 30,
             "lock-ttl-ms": 10,
-            "answered-share": 0.4,
+            "min-response-fraction": 0.4,
         },
         spec={"time_limit_s": 10.0},
         share=20,

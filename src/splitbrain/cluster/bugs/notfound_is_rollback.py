@@ -24,7 +24,7 @@ class NotFoundIsRollback(CountedBug, Resolver):
     anomalies = PARTIAL_COMMIT
     finding = Reproduction(
         workload="bank",
-        options={"split-keys": 4, "sim-jitter-ms": 20, "answered-share": 0.5},
+        options={"split-keys": 4, "sim-jitter-ms": 20, "min-response-fraction": 0.5},
         spec={"time_limit_s": 10.0},
         share=20,
     )

@@ -34,7 +34,7 @@ class WindowNotSaved(CountedBug, Oracle):
         workload="monotonic",
         nemesis=("kill", "clock"),
         harmless=("kill",),
-        options={"answered-share": 0.2, "targets": "pd-leader"},
+        options={"min-response-fraction": 0.2, "targets": "pd-leader"},
         spec={"time_limit_s": 30.0, "nemesis_interval_s": 2.0, "rate_hz": 40.0},
         share=20,
     )

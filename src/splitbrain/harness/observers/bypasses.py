@@ -23,7 +23,7 @@ class Bypasses(RunObserver):
         fields: dict[str, Any] = {}
         if provides(testbed, TracksOutsideFiles) and (files := testbed.outside_files()):
             fields["outside"] = files
-        if setup.test.checks_failovers and setup.leader_changes and self._run.has_had_faults:
+        if setup.leader_changes and self._run.has_had_faults:
             fields[LEADERS] = setup.leader_changes
         if provides(testbed, FindsUnixLinks):
             unix_links = testbed.unix_links()

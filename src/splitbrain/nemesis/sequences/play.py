@@ -68,8 +68,6 @@ class PlayStage(msgspec.Struct, kw_only=True):
         why_impossible: returns why faults cannot wait for a trigger point, or None.
         limit_s: the longest wait for a state.
         rate_hz: the rate of operations during such a wait.
-        names_any_leader: whether a node is called the leader even if the system reports none.
-            Simulations from before version 4 need this in order to replay.
         indirect: the nodes whose clients any pod may serve, as through a Service.
         turns: how often each name in ``usable`` was used. Its faults take turns.
     """
@@ -86,7 +84,6 @@ class PlayStage(msgspec.Struct, kw_only=True):
     serving: tuple[str, ...] = ()
     indirect: frozenset[str] = frozenset()
     reports_leader: bool = False
-    names_any_leader: bool = False
     turns: Counter[str] = msgspec.field(default_factory=Counter)
 
 
@@ -192,8 +189,7 @@ class Play:
         a leader, so the step first waits until the other nodes work without ``besides``.
         """
         excluded = self._names([besides])
-        names_leader = self._stage.reports_leader or self._stage.names_any_leader
-        if role == "leader" and not names_leader:
+        if role == "leader" and not self._stage.reports_leader:
             return await self._any_node(excluded)
         if excluded and not self.reports_leader:
             await self.sleep(_FAILOVER_T)

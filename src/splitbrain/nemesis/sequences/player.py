@@ -61,7 +61,6 @@ class SequenceProgram(msgspec.Struct, frozen=True, kw_only=True):
     leader_roles: tuple[str, ...]
     sees_disk_calls: bool
     why_impossible: Callable[[str], str | None]
-    names_any_leader: bool
     minority_kinds: frozenset[Fault]
 
 
@@ -86,7 +85,6 @@ class Player:
             leader_roles=program.leader_roles,
             sees_disk_calls=program.sees_disk_calls,
             why_impossible=program.why_impossible,
-            names_any_leader=program.names_any_leader,
             limit_s=wait_t * run.election_s + _WAIT_STARTUPS * run.testbed.time_ns() / 1e9,
             rate_hz=min(fastest_hz, max(slowest_hz, _OPS_PER_T / run.election_s)),
         )

@@ -59,7 +59,7 @@ if TYPE_CHECKING:
 
 
 class TriggerOptions(Options, owner="nemesis"):
-    moments: float | None = option(
+    trigger_points: float | None = option(
         None,
         "Fraction of random faults whose injection is postponed until a node reaches a "
         "trigger point. The default is 1 if the option at names events, and otherwise 0.",
@@ -83,7 +83,7 @@ class TriggerOptions(Options, owner="nemesis"):
     @property
     def share(self) -> float:
         """The fraction of random faults that wait for an event."""
-        return float(bool(self.points)) if self.moments is None else self.moments
+        return float(bool(self.points)) if self.trigger_points is None else self.trigger_points
 
 
 OPTIONS = TriggerOptions.declarations()

@@ -13,7 +13,8 @@ from splitbrain.errors import HostError, MalformedFile, RequestError
 from splitbrain.results.findings.confidence import Counts
 from splitbrain.results.findings.record import record_of, write_record
 from splitbrain.results.hunts import Finding
-from splitbrain.results.legacy.hunts import read_finding
+from splitbrain.results.legacy.hunts import read_finding, upgrade_specs
+from splitbrain.results.legacy.specs import CURRENT_NAMES
 
 HUNT_FILE: Final = "hunt.json"
 _DEFAULT_DIRECTORY: Final = Path("store/hunt")
@@ -131,7 +132,9 @@ def read_findings(hunt: Path) -> list[Finding]:
 
 def decode_findings(data: bytes, hunt: Path) -> list[Finding]:
     """Decode the findings in the ``hunt.json`` of the directory ``hunt``."""
-    findings = decode_record(data, _Findings).findings
+    record = decode_record(data, dict[str, Any])
+    fields = {key: record[key] for key in ("findings", CURRENT_NAMES) if key in record}
+    findings = msgspec.convert(upgrade_specs(fields), _Findings).findings
     return [relocated(read_finding(fields), hunt) for fields in findings.values()]
 
 

@@ -22,6 +22,7 @@ Reason = Literal[
     "interrupted",
     "missing-test",
     "changed-calls",
+    "older-simulator",
 ]
 
 
@@ -296,6 +297,8 @@ def _next_step(output: VerifyOutput) -> str:
         return f"fix what keeps the runs from passing, or {other}"
     if output.reason == "old-build-passes":
         return "check that the old build has the bug, or shrink the run to raise its rate"
+    if output.reason == "older-simulator":
+        return "hunt again in the build with the bug, and verify the new finding"
     if output.reason == "error":
         return "fix the error, and verify again"
     return ""

@@ -2,6 +2,7 @@
 
     statements, anomalies   result.json up to 0.2, which has explanations only as sentences
     plugin_fields           result.json with a plugin's fields under names that are now taken
+    specs                   spec.json, with options that were renamed or removed
     hunts                   hunt.json, whose findings had no ID and other counts
     events                  events.jsonl, which did not mark the polled changes of role
 

@@ -1,4 +1,4 @@
-"""Upgrades the findings in ``hunt.json``."""
+"""Upgrades the findings and the specs in ``hunt.json``."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from splitbrain.results.findings.confidence import Counts
 from splitbrain.results.hunts import Finding
+from splitbrain.results.legacy.specs import CURRENT_NAMES, upgrade_spec
 
 
 class _StoredRate(msgspec.Struct):
@@ -18,6 +19,17 @@ class _StoredRate(msgspec.Struct):
     rate: Counts | None = None
     failed: int = 1
     tried: int = 1
+
+
+def upgrade_specs(value: Any) -> Any:
+    """Upgrade every spec in the decoded file: those of findings, tallies and code coverage."""
+    if isinstance(value, list):
+        return [*map(upgrade_specs, value)]
+    if not isinstance(value, dict) or value.get(CURRENT_NAMES):
+        return value
+    if isinstance(value.get("workload"), str) and "options" in value:
+        return upgrade_spec(value)
+    return {key: upgrade_specs(item) for key, item in value.items()}
 
 
 def read_finding(fields: Mapping[str, Any]) -> Finding:

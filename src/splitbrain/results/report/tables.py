@@ -14,7 +14,6 @@ import msgspec
 from splitbrain.checkers.bands import NO_TRIGGER
 from splitbrain.checkers.restating import statement_of
 from splitbrain.checkers.verdict import Result
-from splitbrain.contracts.option import standard_options
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import distance_ms, site_of
 from splitbrain.history.history import History
@@ -313,7 +312,7 @@ def spec_rows(spec: TestSpec | None) -> Pairs:
         if name == "options":
             rows += [
                 (f"option {cut(key_text(k), NAME_MAX)}", value_text(abbreviate(v, _VALUE_MAX)))
-                for k, v in standard_options(spec).items()
+                for k, v in spec.options.items()
             ]
         elif name == "schedule":
             rows += [(name, f"{len(value)} faults at fixed times")] if value else []

@@ -14,7 +14,6 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from splitbrain.contracts.option import standard_options
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.nesting import decode_record
 from splitbrain.errors import MalformedFile, NewerStore
@@ -233,7 +232,7 @@ def _settings_text(spec: TestSpec) -> str:
     has_drawn_options = RotationOptions.of(spec).rotation is not None
     options = (
         f"{name}={value}"
-        for name, value in sorted(standard_options(spec).items())
+        for name, value in sorted(spec.options.items())
         if not has_drawn_options and name not in _ADDRESS_OPTIONS
     )
     parts = (

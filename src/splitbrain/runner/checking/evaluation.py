@@ -145,7 +145,7 @@ def expectation(parts: Parts) -> Expectation:
         recovery_s=3 * election_s_of(system, spec) + spec.traits.delays.readiness_s,
         failover_s=failover_s,
         fails_over=fails_over,
-        answered_share=options.answered_share,
+        answered_share=options.min_response_fraction,
         unproven_share=options.unproven_share,
         concurrency=spec.concurrency,
         workers=workers,

@@ -62,7 +62,7 @@ class CopiedTestbed(BorrowedTestbed, ConfinesClients):
         self._ports = ports
         self._act: int | None = None
         self._reservation = contextlib.ExitStack()
-        started = {**run.spec.builtin_options, **DockerOptions.named(compose=self._name)}
+        started = {**run.spec.options, **DockerOptions.named(compose=self._name)}
         super().__init__(run, DockerOptions.of(started), client, image)
 
     async def _open(self) -> None:

@@ -102,7 +102,7 @@ class RealOptions(Options, owner="local, netns, docker, ssh"):
     def from_spec(cls, spec: TestSpec) -> Self:
         """Read the options from a test spec. Raise RequestError if they are invalid for that test."""
         declarations = cls.declarations()
-        for name, value in spec.builtin_options.items():
+        for name, value in spec.options.items():
             if name in declarations:
                 declarations[name].check(name, value)
         options = cls.of(spec)

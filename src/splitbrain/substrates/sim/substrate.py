@@ -69,7 +69,7 @@ class SimSubstrate(HasTriggerPoints):
                 "its event loop"
             )
         random = run.random.child("substrate")
-        knobs = Knobs.draw(random, run.spec.builtin_options)
+        knobs = Knobs.draw(random, run.spec.options)
         if knobs.order == "shuffled":
             loop.shuffle = random.stream("order")
         loop.horizon_ns = loop.now_ns + round(run.spec.time_limit_s * 10e9) + _HOUR_NS

@@ -278,7 +278,7 @@ class NodeClients:
 def reject_program_options(spec: TestSpec) -> None:
     """Raise RequestError if a test without a client program has an option for one."""
     for name in ("client-operations", "client-service", *ClientProgramOptions.declarations()):
-        if name in spec.builtin_options:
+        if name in spec.options:
             subject = "check-client" if name == "check-client-replies" else f"option {name}"
             raise RequestError(f"{subject} requires --client-program", option=name)
 

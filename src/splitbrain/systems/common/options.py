@@ -46,7 +46,7 @@ class ReplicationOptions(Options, owner="mysql, postgres"):
 
 def reject_server_options(spec: TestSpec, names: Iterable[str]) -> None:
     """Raise RequestError if a test of existing servers has an option that configures servers."""
-    given = set(names).intersection(spec.builtin_options)
+    given = set(names).intersection(spec.options)
     if given and spec.has_endpoints:
         raise RequestError(
             f"the option {min(given)} configures the servers that splitbrain starts, so it cannot "

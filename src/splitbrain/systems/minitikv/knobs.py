@@ -116,7 +116,7 @@ def drawn_options(
     given = ConsistencyOptions.given(spec)
     if given.locking_reads is not None:  # without locks, updates may legitimately be lost
         table.pop("txn-mode", None)
-    if given.promise is not None:
+    if given.guarantee is not None:
         table.pop("read-from")
     options = {name: choices.choice(name, values) for name, values in table.items()}
     config = StoreConfig(node=stores[0], nodes=tuple(stores))

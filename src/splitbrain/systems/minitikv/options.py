@@ -146,7 +146,7 @@ class ResilienceOptions(Options, owner="minitikv clients"):
         "before a retry depends on the kind of error.",
         one_of=tuple(RETRIES),
     )
-    retry_tries: int | None = option(
+    retry_attempts: int | None = option(
         None,
         "Maximum number of attempts per operation (0: retry until the operation times out).",
         between=(0, 1000),
@@ -198,7 +198,7 @@ class ResilienceOptions(Options, owner="minitikv clients"):
     def retry_policy(self) -> Policy:
         """The policy selected by ``retry``, with the overrides from the other retry options."""
         changes = {
-            "tries_max": self.retry_tries,
+            "tries_max": self.retry_attempts,
             "base_s": self.retry_base_s,
             "cap_s": self.retry_cap_s,
         }
@@ -239,7 +239,7 @@ _TRANSACTION_OPTIONS = (
 
 def check_client_options(spec: TestSpec, op_timeout_s: float) -> None:
     """Raise RequestError for options that contradict each other or have no effect."""
-    for name, value in spec.builtin_options.items():
+    for name, value in spec.options.items():
         if name in _GC_OPTIONS and spec.vocabulary != "txn":
             raise RequestError(
                 f"--option {name} does not apply to the workload {spec.workload}. This "
@@ -302,7 +302,7 @@ def _conflict(name: str, spec: TestSpec, op_timeout_s: float) -> str:
 
 def _retry_conflict(name: str, options: ResilienceOptions) -> str:
     policy = options.retry_policy
-    if options.retry == "none" and not (name == "retry-tries" and policy.tries_max == 1):
+    if options.retry == "none" and not (name == "retry-attempts" and policy.tries_max == 1):
         return "it has no effect with retry=none"
     first_s, longest_s = policy.base_s, policy.cap_s
     if first_s is not None and longest_s is not None and first_s > longest_s:

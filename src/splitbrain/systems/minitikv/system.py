@@ -304,7 +304,7 @@ def _pd_config(spec: TestSpec, node: str) -> PdConfig:
         location_labels=(ZONE,) if spec.topology else (),
         bugs=spec.bugs,
     )
-    return base.with_options(spec.builtin_options)
+    return base.with_options(spec.options)
 
 
 def _store_config(spec: TestSpec, node: str) -> StoreConfig:
@@ -322,7 +322,7 @@ def _store_config(spec: TestSpec, node: str) -> StoreConfig:
         bugs=spec.bugs,
     )
     knobs = drawn_knobs(spec) if spec.is_simulated else {}
-    return base.with_options({**knobs, **spec.builtin_options})
+    return base.with_options({**knobs, **spec.options})
 
 
 SYSTEMS = {"minitikv": MinitikvSystem}

@@ -142,7 +142,7 @@ def replication_of(spec: TestSpec) -> str:
 
 
 def has_oracle_options(spec: TestSpec) -> bool:
-    return not spec.builtin_options.keys().isdisjoint(OracleOptions.declarations())
+    return not spec.options.keys().isdisjoint(OracleOptions.declarations())
 
 
 def _galera_reads_lag(spec: TestSpec) -> bool:
@@ -302,7 +302,7 @@ class MySqlSystem(SqlDatabase):
         Partitions and pauses are excluded if they would make single-key reads stale.
         """
         reads_may_lag = reads_own_node(spec) or _galera_reads_lag(spec)
-        guarantee = StandardOptions.of(spec).promise
+        guarantee = StandardOptions.of(spec).guarantee
         if reads_may_lag and spec.vocabulary == "kv" and guarantee != "eventual":
             return FaultModel([Fault.KILL])
         if len(spec.nodes) == 1 and MySqlOptions.of(spec).log_bin == "off":

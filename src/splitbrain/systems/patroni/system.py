@@ -124,7 +124,7 @@ class PatroniSystem(PostgresSystem):
 
     def validate(self, spec: TestSpec) -> None:
         for name in ("replication", "failover-after-s"):
-            if name in spec.builtin_options:
+            if name in spec.options:
                 raise RequestError(
                     f"option {name} does not apply to Patroni, which manages replication and "
                     "failovers itself. Remove it, and use patroni.mode to select the replication",

@@ -120,7 +120,7 @@ class RabbitMQDeployment(Deployment, SavedStates):
         return f"RabbitMQ {session.release}" if session and session.release else ""
 
     def _check_version(self, node: str, version: Version) -> None:
-        reject_unsupported_version(node, version, self.spec.builtin_options, started=True)
+        reject_unsupported_version(node, version, self.spec.options, started=True)
 
     async def server_settings(self) -> Mapping[str, str]:
         """Return the settings of the first node, which are the same on all nodes."""
@@ -232,7 +232,7 @@ class RabbitMQDeployment(Deployment, SavedStates):
             session = await self._open(endpoint)
             try:
                 reject_unsupported_version(
-                    endpoint.address, session.version, self.spec.builtin_options, started=False
+                    endpoint.address, session.version, self.spec.options, started=False
                 )
                 if endpoint is not first and not await self._has_first_queue(session):
                     raise HostError(

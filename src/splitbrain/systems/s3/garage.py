@@ -168,7 +168,10 @@ class GarageSystem(StoreSystem):
                 return f"with garage.consistency_mode={mode}, a read may miss a write's quorum"
             if not spec.has_endpoints and may_have_fault(spec, "power"):
                 return "Garage does not sync each commit completely, even with metadata_fsync"
-        if kind in _UNPROMISED_KINDS and StandardOptions.given(spec).promise == "linearizable":
+        if (
+            kind in _UNPROMISED_KINDS
+            and StandardOptions.given(spec).guarantee == "linearizable"
+        ):
             return (
                 "Garage promises only read-after-write consistency, without conditional writes"
             )

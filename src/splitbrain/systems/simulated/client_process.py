@@ -100,7 +100,7 @@ def _image(classes: Sequence[type], spec: TestSpec) -> Image:
             preloads[_AGENT, "load", name, os.path.abspath(path), digest] = None
     paths = tuple(os.path.abspath(path) for path in sys.path)
     options = PythonOptions.of(spec)
-    return Image(options.sim_hash_seed, paths, tuple(preloads), options.sim_version)
+    return Image(options.sim_hash_seed, paths, tuple(preloads), options.sim_sqlite)
 
 
 class ClientProcess:

@@ -167,7 +167,7 @@ def _applies(name: str, spec: TestSpec) -> bool:
 
 def check_variant(spec: TestSpec, dialect_of: Callable[[TestSpec], Dialect] | None) -> None:
     """Raise Unsupported if the test has a SQL option that its system cannot honor."""
-    given = sorted(SqlOptions.declarations().keys() & spec.builtin_options.keys())
+    given = sorted(SqlOptions.declarations().keys() & spec.options.keys())
     if not given:
         return
     if dialect_of is None or not sends_sql(spec):

@@ -12,14 +12,11 @@ from splitbrain.contracts.option import option
 from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import Unsupported
-from splitbrain.substrates.sim.python.options import PythonOptions
 from splitbrain.workloads.keys import KeyWindow
 
 MIB: Final = 2**20
 SIZE_MIN: Final = 8
 """Smaller bodies could be equal by chance, and then have the same ETag."""
-_VARIANTS_VERSION: Final = 5
-"""The first ``sim-version`` in which the workloads send the special cases of requests."""
 
 
 class ObjectStoreOptions(KeyWindow, owner="workloads"):
@@ -47,7 +44,7 @@ def is_linearizable(spec: TestSpec) -> bool:
     Raises:
         Unsupported: the guarantee is weaker than both.
     """
-    guarantee = ConsistencyOptions.given(spec).promise or spec.level
+    guarantee = ConsistencyOptions.given(spec).guarantee or spec.level
     if guarantee in ("bounded-staleness", "eventual"):
         raise Unsupported.about(
             f"the {spec.workload} workload",
@@ -63,12 +60,9 @@ def request_plan(
     """Return the plan for a workload's kinds of requests, given the reasons against some."""
     sent, omitted = [], dict(impossible)
     skipped: set[str] = set(ObjectStoreOptions.of(spec).skip_requests)
-    is_old = spec.is_simulated and PythonOptions.of(spec).sim_version < _VARIANTS_VERSION
     for kind in kinds:
         if skipped.intersection((kind, *VARIANTS.get(kind, ()))):
             omitted[kind] = "of the option skip-requests"
-        elif is_old and kind in VARIANTS and kind != "list-partial-prefix":
-            omitted[kind] = "of the option sim-version"
         elif kind not in omitted:
             sent.append(kind)
     return RequestPlan(tuple(sent), omitted, unused)

@@ -18,7 +18,7 @@ def simulate(test, *, nodes=("n1",), seed=1, options=None, **settings):
         workload="kv",
         nodes=nodes,
         seed=seed,
-        options=DEFAULTS | {"sim-version": 5} | (options or {}),
+        options=DEFAULTS | (options or {}),
     )
     run = msgspec.structs.replace(run_info(spec), python_programs=True, **settings)
     substrate = SimSubstrate()

@@ -36,7 +36,7 @@ print(Cycle.most, *Cycle.callers)
     ],
 )
 def test_a_computation_that_never_blocks_keeps_little_garbage(setup, call):
-    (line,) = run_program(PROGRAM.format(setup=setup, call=call), options={"sim-version": 2})
+    (line,) = run_program(PROGRAM.format(setup=setup, call=call))
     most, *callers = line.split()
     assert int(most) < 15_000
     assert set(callers) <= {"main.py", "garbage.py", "preemption.py"}

@@ -132,7 +132,6 @@ def test_cpython_loses_no_increment_in_the_safe_functions():
 @pytest.mark.parametrize(
     ("options", "lost"),
     [
-        ({"sim-version": 1}, []),
         ({"sim-stalls": "none"}, []),
         ({"sim-stalls": "main.py:racy_entry+2"}, ["racy_entry"]),
     ],

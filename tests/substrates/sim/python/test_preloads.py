@@ -40,10 +40,10 @@ def _libraries(tmp_path, monkeypatch):
 
 def test_a_library_that_depends_on_its_node_is_not_preloaded():
     with observing_imports() as imports:
-        assert run_program(PROGRAM, options={"sim-version": 2}) == ["hello"]
+        assert run_program(PROGRAM) == ["hello"]
     assert [name for name in imports.preloads() if name in LIBRARIES] == ["plain", "last"]
 
 
 def test_a_variable_that_a_preloaded_library_missed_stops_the_run():
     with pytest.raises(Unsupported, match="MODE, which reads_variable has already read"):
-        run_program(PROGRAM, options={"sim-version": 2, "sim-preload": "reads_variable"})
+        run_program(PROGRAM, options={"sim-preload": "reads_variable"})

@@ -150,6 +150,15 @@ def test_a_library_that_cannot_be_redirected_stops_the_run_when_it_is_used(stand
     assert not isinstance(caught.value, Unsupported), "pytest would skip the test"
 
 
+def test_a_library_that_is_not_simulated_can_be_used():
+    source = """
+    import sqlite3
+    from splitbrain.guest import sqlite
+    print(sqlite._Library.simulated, *sqlite3.connect(":memory:").execute("select 1").fetchone())
+    """
+    assert run_program(source, options={**OPTIONS, "sim-sqlite": False}) == ["None 1"]
+
+
 def test_closing_a_connection_that_another_thread_waits_for_stops_the_run():
     source = """
     import sqlite3, threading, time

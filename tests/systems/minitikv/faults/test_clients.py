@@ -53,7 +53,7 @@ def at_every_step(fault: str, path: str, seed: int) -> History:
             "txn-mode": "both",
             "commit-path": path,
             "lock-ttl-ms": 300,
-            "answered-share": 0.5,
+            "min-response-fraction": 0.5,
         },
     )
     assert result.verdict == "valid", result.summary

@@ -53,7 +53,7 @@ def at_every_step(workload: str, points: tuple[str, ...], seed: int) -> None:
         schedule=faults_at_steps(points),
         seed=seed,
         time_limit_s=1.0 + STEP_S * len(points),
-        options={"answered-share": 0.5, "unproven-share": 0.5},
+        options={"min-response-fraction": 0.5, "unproven-share": 0.5},
     )
     assert result.verdict == "valid", result.summary
     completions = [op for op in history.nemesis_ops() if "proof" in (op.value or {})]

@@ -27,7 +27,7 @@ def run(workload, options, time_limit_s=1.0):
         nodes=("n1",),
         concurrency=4,
         time_limit_s=time_limit_s,
-        options={"keys": 3, "txn-length": 3, "answered-share": 0.5, **options},
+        options={"keys": 3, "txn-length": 3, "min-response-fraction": 0.5, **options},
     )
     return run_in_memory(spec, CATALOG)
 

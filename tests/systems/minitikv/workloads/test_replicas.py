@@ -58,7 +58,7 @@ def test_divergent_replica_is_detected_although_no_client_reads_it(
 
     monkeypatch.setattr(Peer, "_execute", forgetful)
     trial = run_trial(
-        {"workload": "register", "time_limit": 4.0, "options": CHECK}, store=tmp_path, seed=3
+        {"workload": "register", "time_limit": 4.0, "options": CHECK}, store=tmp_path, seed=5
     )
     anomaly = next(each for each in trial.anomalies if each.kind == "replica-divergence")
     assert anomaly.key is not None

@@ -24,7 +24,7 @@ RECOVERY_LIMIT_S = 120
 """A cluster that has not recovered after this time is considered stuck rather than slow."""
 FAULT_OPTIONS: Mapping[str, Scalar] = {
     **RotationOptions.named(required_faults="none"),
-    **RunOptions.named(answered_share=0.0, unproven_share=1.0),
+    **RunOptions.named(min_response_fraction=0.0, unproven_share=1.0),
 }
 """With these options, a short run with frequent faults can be valid. They hide no anomaly."""
 SHORT_LIVED_KEYS = (8, 24)

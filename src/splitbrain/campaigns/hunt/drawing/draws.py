@@ -255,7 +255,7 @@ class Draws:
     ) -> TestSpec | None:
         """Return a crash loop, or None if the fault model or the user's settings rule it out."""
         options = {
-            **TriggerOptions.named(at=trigger, moments=_CRASH_LOOP_SHARE),
+            **TriggerOptions.named(at=trigger, trigger_points=_CRASH_LOOP_SHARE),
             **RotationOptions.named(rotation="storm"),
         }
         is_free = self._scope.given.keys().isdisjoint(options)
@@ -282,7 +282,7 @@ class Draws:
         if sizes := [size for size in self._values.burst_sizes if spec.nemesis or size > 1]:
             options |= RunOptions.named(burst_size=choices.choice("burst", sizes))
         if spec.nemesis:
-            options |= self._stall_option(spec, choices)
+            options |= self._stall_option(choices)
             options |= {**FAULT_OPTIONS, **self._fault_options(spec, system, choices)}
             options |= self._timeout_option(spec, system, choices)
         options = {**options, **spec.options}
@@ -293,10 +293,9 @@ class Draws:
             options = {name: value for name, value in options.items() if name not in unused}
         return replace(spec, options=options)
 
-    def _stall_option(self, spec: TestSpec, choices: SettingChoices) -> Mapping[str, Scalar]:
+    def _stall_option(self, choices: SettingChoices) -> Mapping[str, Scalar]:
         """Let most runs with faults skip the stalls of threads, which can double their cost."""
-        is_current = PythonOptions.of(spec.options).sim_version > 1
-        if is_current and choices.choice("spare threads", (True, True, False)):
+        if choices.choice("spare threads", (True, True, False)):
             return PythonOptions.named(sim_stalls="event-loop")
         return {}
 
@@ -326,7 +325,7 @@ class Draws:
         elif event and not is_chained and _can_await(event, spec, system):
             options |= TriggerOptions.named(at=event)
             if share := choices.choice("moments", values.waiting_shares):
-                options |= TriggerOptions.named(moments=share)
+                options |= TriggerOptions.named(trigger_points=share)
         return {**options, **RotationOptions.named(rotation=rotation)}
 
     def _timeout_option(

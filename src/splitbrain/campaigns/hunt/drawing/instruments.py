@@ -50,16 +50,16 @@ def _trigger_options(
     bundled = bundled_faults(instruments.faults_of)
     election = bundled.system.election_moment
     if PartitionOptions.of(spec).shapes == ("next-leader",) and election in points:
-        return TriggerOptions.named(moments=max(_WAITING_SHARES), at=election)
+        return TriggerOptions.named(trigger_points=max(_WAITING_SHARES), at=election)
     share = choices.choice("moments", _WAITING_SHARES)
     faults = [bundled.nemeses[name] for name in spec.nemesis if name in bundled.nemeses]
     halfway = [name for name in points if instruments.places[name].halfway]
     if instruments.faults_of:
         halfway = [name for name in points if any(name in it.caused_moments for it in faults)]
     if not (share and halfway and choices.choice("halfway", (False, True, True))):
-        return TriggerOptions.named(moments=share)
+        return TriggerOptions.named(trigger_points=share)
     awaited = [
         *choices.sample("awaited", halfway, 1, _AWAITED_MAX),
         *(name for fault in faults for name in fault.preferred_moments),
     ]
-    return TriggerOptions.named(moments=share, at=",".join(dict.fromkeys(awaited)))
+    return TriggerOptions.named(trigger_points=share, at=",".join(dict.fromkeys(awaited)))

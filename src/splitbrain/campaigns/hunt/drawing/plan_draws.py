@@ -400,7 +400,7 @@ class PlanDraws(Draws):
         possible = [name for name in goal.names if not support.why_not(name)]
         names = _possible_names(goal, possible, attempt)
         spec = replace(spec, sequences=names, nemesis=support.faults_for(names))
-        return self._with_defaults(spec, self._stall_option(spec, choices))
+        return self._with_defaults(spec, self._stall_option(choices))
 
     def _sequenced(
         self, goal: Sequences, spec: TestSpec, system: SystemUnderTest, hints: Hints

@@ -31,7 +31,7 @@ from splitbrain.errors import RequestError, Unsupported
 from splitbrain.runner.catalog import Catalog, builtin, make_system
 from splitbrain.runner.resolve import abilities_of, resolve
 from splitbrain.runner.sequence_selection import SequenceSupport
-from splitbrain.runner.specify import faults_of, make_spec, options_of, with_simulator_version
+from splitbrain.runner.specify import faults_of, make_spec, options_of
 from splitbrain.runner.substrate_choice import simulated_system
 from splitbrain.substrates.docker.compose.cluster_file import cluster_file
 from splitbrain.substrates.docker.options import DockerOptions
@@ -251,8 +251,7 @@ class HuntScope:
         """Build a spec from drawn settings and options, which the user's own take priority over."""
         nemesis = "all" if self._controls_servers else "none"
         settings = {"nemesis": nemesis, **drawn, **self.settings, "workload": workload}
-        spec = make_spec({**settings, "options": {**options, **self.given}}, self.catalog)
-        return with_simulator_version(spec)
+        return make_spec({**settings, "options": {**options, **self.given}}, self.catalog)
 
     def _plain_spec(self, workload: str) -> TestSpec:
         """Return a workload's test without any draws, with the first node count that works."""

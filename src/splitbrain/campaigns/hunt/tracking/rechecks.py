@@ -152,4 +152,4 @@ def _target_of(spec: TestSpec) -> tuple[object, ...]:
 
 
 def _servers_of(spec: TestSpec) -> list[object]:
-    return [spec.builtin_options.get(name) for name in ("endpoints", *node_settings())]
+    return [spec.options.get(name) for name in ("endpoints", *node_settings())]

@@ -44,6 +44,8 @@ from splitbrain.results.hunt_page import (
 )
 from splitbrain.results.hunts import FailedRun, Finding, PlaceCoverage
 from splitbrain.results.json_encoding import encode_json
+from splitbrain.results.legacy.hunts import upgrade_specs
+from splitbrain.results.legacy.specs import CURRENT_NAMES
 from splitbrain.results.provenance import current_build
 from splitbrain.results.runs import locked, write_bytes
 from splitbrain.results.verdict_layout import Entry
@@ -90,7 +92,9 @@ class Records:
                     f"{format_}; this version reads up to {FORMAT}). Upgrade splitbrain, or "
                     "use a different --directory"
                 )
-            total = msgspec.convert({**raw, "findings": {}}, HuntTotals, str_keys=True)
+            total = msgspec.convert(
+                upgrade_specs({**raw, "findings": {}}), HuntTotals, str_keys=True
+            )
             findings = by_key(decode_findings(data, self.directory))
         except msgspec.MsgspecError as error:
             problem = (
@@ -111,7 +115,7 @@ class Records:
             self.directory.mkdir(parents=True, exist_ok=True)
             with locked(self.directory):
                 total = self.read() + new_knowledge
-                record = {"format": FORMAT, **msgspec.to_builtins(total)}
+                record = {"format": FORMAT, CURRENT_NAMES: True, **msgspec.to_builtins(total)}
                 record["recorded_by"] = current_build()
                 write_bytes(self.file, encode_json(record) + b"\n")
         except OSError as error:

@@ -47,7 +47,6 @@ class ProgramDisk:
 
     Args:
         is_lossy: whether to track unsynced changes.
-        version: the option ``sim-version``.
 
     Attributes:
         outside: the files that the program writes elsewhere.
@@ -65,7 +64,6 @@ class ProgramDisk:
         *,
         sync_ns: int,
         is_lossy: bool,
-        version: int,
     ) -> None:
         self.path = directory / "data"
         self.path.mkdir()
@@ -73,7 +71,6 @@ class ProgramDisk:
         self.lost: LostData | None = None
         self.file_calls: set[str] = set()
         self.outside = OutsideFiles(directory)
-        self._version = version
         self._loop = loop
         self._random = random
         self._durations = random.stream("sync")
@@ -90,7 +87,6 @@ class ProgramDisk:
                 self.path,
                 directory / "durable",
                 lambda: loop.now_ns,
-                version,
                 self.outside.synced_sizes,
             )
 
@@ -254,11 +250,9 @@ class ProgramDisk:
         inode = shadow.inodes.get(handle)
         if inode is None:
             return self._sync_everything
-        part = None
-        if self._version > 1:
-            if self._paths.get(handle):
-                shadow.prepare_sync(inode, self._paths[handle])
-            part = span and range(*span)
+        if self._paths.get(handle):
+            shadow.prepare_sync(inode, self._paths[handle])
+        part = span and range(*span)
         was_dirty = inode.content.is_dirty
         has_failed = self.error == errno.EIO and inode.content.mark_clean(part)
         save = None
@@ -266,16 +260,13 @@ class ProgramDisk:
             save = shadow.disk.begin_sync(inode, data_only=is_data_only)
 
         def finish(end_ns: int) -> int:
-            path = self._paths.get(handle)
-            has_changed = bool(self._version == 1 and path and shadow.catch_up(inode, path))
-            if was_dirty or has_changed:
+            if was_dirty:
                 self._counts.syncs += 1
                 self._counts.sync_ns += end_ns - began_ns
-            fails = has_changed and self.error == errno.EIO and inode.content.mark_clean()
-            if has_failed or fails:
+            if has_failed:
                 return self._count_error(errno.EIO)
-            if save is None or has_changed:
-                shadow.disk.sync(inode, data_only=is_data_only, span=span and range(*span))
+            if save is None:
+                shadow.disk.sync(inode, data_only=is_data_only, span=part)
             else:
                 save()
             return 0

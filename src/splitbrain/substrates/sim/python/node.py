@@ -30,7 +30,7 @@ from splitbrain.substrates.sim.python.command import CONFIG_DIR, DATA_DIR, pytho
 from splitbrain.substrates.sim.python.debugging import Breakpoint, DebuggerQuit, breakpoint_on
 from splitbrain.substrates.sim.python.disk import ProgramDisk
 from splitbrain.substrates.sim.python.instrument import Coverage
-from splitbrain.substrates.sim.python.machine import Context, Machine, short_path
+from splitbrain.substrates.sim.python.machine import Context, Machine
 from splitbrain.substrates.sim.python.observers import Observers
 from splitbrain.substrates.sim.python.preloads import Imports
 from splitbrain.substrates.sim.python.process import Image
@@ -143,13 +143,13 @@ class PythonNode(NodeWithClock, ReportsPanics, ExpectsExits, ListsData, ErasesDa
 
     def shorten(self, text: str) -> str:
         """Return the program's text in the form that a history can hold."""
-        return portable(text) if self.setting.image.version > 1 else short_path(text)
+        return portable(text)
 
     def on_log_line(self, line: str, stored: str) -> None:
         """Log a line of the program's output, and collect the failure that it reports, if any."""
         self.logbook.log(self.name, line, stored)
         failures = self.setting.log_failures
-        if self.setting.image.version < 2 or not failures.may_be_in(line):
+        if not failures.may_be_in(line):
             return
         message = failures.message(without_colors(line))
         is_expected = self._stopping_epoch == self.epoch or self.may_exit()

@@ -41,13 +41,13 @@ class Image(NamedTuple):
     Attributes:
         paths: directories to put at the start of ``sys.path``.
         preloads: tuples of a module to import, optionally with a function to call and its arguments.
-        version: the option ``sim-version``.
+        simulates_sqlite: the option ``sim-sqlite``.
     """
 
     hash_seed: int = 0
     paths: tuple[str, ...] = ()
     preloads: tuple[tuple[Any, ...], ...] = ()
-    version: int = 1
+    simulates_sqlite: bool = True
 
 
 class Preloaded(NamedTuple):

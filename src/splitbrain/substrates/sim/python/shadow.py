@@ -30,7 +30,6 @@ class Shadow:
     """Tracks which contents of the directory ``top`` are durable. Paths start with a slash.
 
     Args:
-        version: the option ``sim-version``.
         synced_sizes: the durable length of each file outside ``top``, by real inode number.
 
     Attributes:
@@ -43,7 +42,6 @@ class Shadow:
         top: Path,
         backing: Path,
         now_ns: Callable[[], int],
-        version: int,
         synced_sizes: dict[int, int],
     ) -> None:
         backing.mkdir()
@@ -51,7 +49,6 @@ class Shadow:
         self.inodes: dict[int, Inode] = {}
         self.growths = 0
         self._top = top
-        self._version = version
         self._synced_sizes = synced_sizes
         self._mapped: set[Inode] = set()
         self._synchronous: set[Inode] = set()
@@ -163,12 +160,9 @@ class Shadow:
                 is_outdated = inode.entries.keys() != set(os.listdir(real))
             else:
                 status = os.stat(real)
-                if self._version > 1:
-                    is_outdated = (
-                        self._real_numbers.setdefault(inode, status.st_ino) != status.st_ino
-                    )
-                else:
-                    is_outdated = status.st_size != inode.content.size
+                is_outdated = (
+                    self._real_numbers.setdefault(inode, status.st_ino) != status.st_ino
+                )
                 if not is_outdated and self._may_differ(inode, status):
                     return self._compare_file(inode, path)
         except OSError:
@@ -178,9 +172,7 @@ class Shadow:
         return is_outdated
 
     def _may_differ(self, inode: Inode, status: os.stat_result) -> bool:
-        is_overwritten = (
-            self._version > 1 and stat.S_ISREG(inode.mode) and has_real_time(status)
-        )
+        is_overwritten = stat.S_ISREG(inode.mode) and has_real_time(status)
         return is_overwritten or inode in self._mapped or status.st_size != inode.content.size
 
     def compare(self, *, is_thorough: bool = False) -> None:
@@ -260,8 +252,7 @@ class Shadow:
 
     def close_all(self) -> None:
         """Close the process's files. Their unsynced changes remain."""
-        if self._mapped or self._version > 1:
-            self.compare()
+        self.compare()
         for inode in self.inodes.values():
             self.disk.close(inode)
         self.inodes.clear()

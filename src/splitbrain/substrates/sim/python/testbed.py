@@ -95,7 +95,7 @@ class PythonTestbed(SimTestbed, CountsPackets, ObservesPrograms, Settles, Tracks
             loop, run.visits, coverage.fd, options.sim_watchdog_s, Affinity(), self._abort
         )
         preloads = tuple((module,) for module in options.sim_preload if module != "none")
-        image = Image(options.sim_hash_seed, _inherited_paths(), preloads, options.sim_version)
+        image = Image(options.sim_hash_seed, _inherited_paths(), preloads, options.sim_sqlite)
         self._setting = NodeEnvironment(
             context,
             image,
@@ -137,7 +137,6 @@ class PythonTestbed(SimTestbed, CountsPackets, ObservesPrograms, Settles, Tracks
             self._random.child("disk", name),
             sync_ns=round((self.knobs.fsync_ms + slow.get(name, 0.0)) * 1e6),
             is_lossy=run.power or run.disk_faults,
-            version=self._setting.image.version,
         )
         node.attach(self._setting, host, directory, files)
 
@@ -202,7 +201,7 @@ class PythonTestbed(SimTestbed, CountsPackets, ObservesPrograms, Settles, Tracks
 
     def outside_files(self) -> dict[str, dict[str, list[str]]]:
         """Return the files that each node wrote outside its data directory."""
-        nodes = self.nodes.values() if self._setting.image.version > 1 else ()
+        nodes = self.nodes.values()
         return {node.name: files for node in nodes if (files := node.files.outside.summary())}
 
     async def slow_disk(self, node: str, extra_ms: float) -> None:
