@@ -3,6 +3,7 @@
 import re
 import shlex
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -29,6 +30,17 @@ def test_a_file_that_is_rewritten_in_place_is_lost_and_the_attempt_can_be_repeat
     assert re.search(r"fault +client -> files +write list.txt +client was killed", done.stdout)
     _, *command = shlex.split(re.search("to repeat this attempt: (.*)", done.stdout)[1])
     assert tool.call(*command).returncode == 1
+
+
+@pytest.mark.parametrize(
+    ("flags", "code"), [((), 3), (("--exclude", "client->files *orders.db"), 0)]
+)
+def test_a_database_outside_the_data_directory_makes_the_verdict_unknown(tool, flags, code):
+    program = "import sqlite3, sys; sqlite3.connect(sys.argv[1]).execute('create table t (a)')"
+    script = f'echo 1 > "$1"; {sys.executable} -Sc "{program}" "$(mktemp -d)/orders.db"'
+    done = sweep(tool, script, "--check", "true", "--nemesis", "kill", "--no-controls", *flags)
+    assert done.returncode == code, done
+    assert ("orders.db outside {data}" in done.stdout) == (code == 3)
 
 
 @pytest.mark.deep

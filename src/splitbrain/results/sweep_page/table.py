@@ -35,7 +35,7 @@ _NOT_RUN: Final = "whose attempts did not run"
 _UNPLANNED: Final = "for which no fault was planned"
 _PARTS: Final = (_TROUBLED, _PASSED, _NOT_RUN, _UNPLANNED)
 """They are followed by one part for each reason to skip a call, as the verdict counts them."""
-_FILE_NOTICES: Final = ("log-file", "outside-file", "mapped-file")
+_FILE_NOTICES: Final = ("log-file", "outside-file", "outside-database", "mapped-file")
 
 
 class CallRow(msgspec.Struct, frozen=True):

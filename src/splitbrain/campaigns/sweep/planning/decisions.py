@@ -39,6 +39,7 @@ from splitbrain.substrates.proxy.files import (
     BUSY,
     LOG_FILE,
     MAPPED_FILE,
+    OUTSIDE_DATABASE,
     OUTSIDE_FILE,
     SQLITE_STEP,
 )
@@ -49,6 +50,7 @@ _WITHOUT_SPACE: Final = ("sync", "delete", "truncate")
 _NOTICES: Final = {
     LOG_FILE: Treatment.LOG,
     OUTSIDE_FILE: Treatment.OUTSIDE_DATA,
+    OUTSIDE_DATABASE: Treatment.OUTSIDE_DATABASE,
     MAPPED_FILE: Treatment.MAPPED,
 }
 

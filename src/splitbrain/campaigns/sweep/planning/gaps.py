@@ -168,6 +168,16 @@ def unswept_gap(calls: Sequence[Observed]) -> Reason:
     )
 
 
+def outside_database_gap(calls: Sequence[Observed]) -> Reason:
+    caller, _, path = calls[0].name
+    return Reason(
+        UNSWEPT,
+        f"{caller} changes the SQLite database {path} outside {{data}}, where it gets no faults",
+        f"keep the database in {{data}}; if it holds none of the test's data, exclude "
+        f"'{caller}->files *{path.rpartition('/')[2]}'",
+    )
+
+
 def background_gap(calls: Sequence[Observed]) -> Reason:
     return Reason(
         UNSWEPT,

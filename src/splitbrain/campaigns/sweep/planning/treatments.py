@@ -83,6 +83,7 @@ class Treatment(Enum):
         "outside {data}",
         "keep state in {data}, where it is compared and its changes get kills",
     )
+    OUTSIDE_DATABASE = Extent.GAP, "of SQLite outside {data}"
     MAPPED = (
         Extent.NONE,
         "through mapped memory, which cannot be observed",

@@ -180,6 +180,10 @@ class SweepSearch:
         leaked = self._trials.first_calls.leaked()
         return [call for call in leaked if not self._plan.scope_reason(call)]
 
+    def _outside_databases(self) -> list[Observed]:
+        entries = self._plan.ledger.entries
+        return [each.call for each in entries if each.treatment is Treatment.OUTSIDE_DATABASE]
+
     def _unswept_writes(self, depth: int) -> list[Observed]:
         return gaps.unswept_writes(self._plan.ledger, self._habits.idle, depth)
 
@@ -223,6 +227,8 @@ class SweepSearch:
             findings.passed or findings.doubts or trials.settings.double
         ):
             findings.gaps.append(_NO_APPLICABLE_FAULT)
+        if databases := self._outside_databases():
+            findings.gaps.append(gaps.outside_database_gap(databases))
         if leaked := self._leaked_writes():
             findings.gaps.append(gaps.leak_gap(leaked))
         if not findings.doubts:

@@ -22,6 +22,7 @@ In an action, it is followed by the least and the most seconds for which the loc
 OUTLASTED: Final = "ETIMEDOUT"
 """The status of such a commit if the program was still waiting when the lock was released."""
 LOG_FILE, OUTSIDE_FILE, MAPPED_FILE = "log-file", "outside-file", "mapped-file"
+OUTSIDE_DATABASE: Final = "outside-database"
 """The protocols of notices, each of which stands for all changes to a file and is never held."""
 
 

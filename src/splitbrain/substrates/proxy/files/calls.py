@@ -12,6 +12,7 @@ from splitbrain.substrates.proxy.files import (
     FILE,
     LOG_FILE,
     MAPPED_FILE,
+    OUTSIDE_DATABASE,
     OUTSIDE_FILE,
     SQLITE_STEP,
     FileChange,
@@ -20,6 +21,8 @@ from splitbrain.substrates.proxy.files.names import FileNames
 from splitbrain.substrates.proxy.files.sqlite import SqliteTransaction
 from splitbrain.substrates.proxy.protocols.signatures import shorten
 
+_COVERAGE: Final = "/.coverage"
+"""The reports of coverage.py are SQLite databases."""
 _LOG_NAME: Final = re.compile(r"(?:^|[/._-])logs?(?:$|[/._-])|\.(?:out|err)$", re.IGNORECASE)
 _LOG_LINE: Final = re.compile(
     rb"[^\0]*?(?:\b(?:TRACE|DEBUG|INFO|NOTICE|WARN|WARNING|ERROR)\b"
@@ -80,7 +83,8 @@ class FileCalls:
             if change.kind != "create" and self._concerns_log(change):
                 return FileCall(LOG_FILE, shorten(name))
         if change.is_outside:
-            return FileCall(OUTSIDE_FILE, shorten(name))
+            is_storage = change.database and _COVERAGE not in change.database
+            return FileCall(OUTSIDE_DATABASE if is_storage else OUTSIDE_FILE, shorten(name))
         if change.kind == "map":
             return FileCall(MAPPED_FILE, shorten(name))
         if change.database and change.kind != "rename":
