@@ -22,7 +22,6 @@ from splitbrain.results.verdict_text.composition import headline as headline
 from splitbrain.results.verdict_text.composition import verdict_sentence as verdict_sentence
 from splitbrain.results.verdict_text.composition import verdict_text as verdict_text
 from splitbrain.results.verdict_text.composition import with_explanation as with_explanation
-from splitbrain.results.verdict_text.faults import circumstances as circumstances
 from splitbrain.results.verdict_text.lines import EXPLANATION_MAX as EXPLANATION_MAX
 from splitbrain.results.verdict_text.lines import LINE_MAX as LINE_MAX
 from splitbrain.results.verdict_text.lines import VerdictText as VerdictText

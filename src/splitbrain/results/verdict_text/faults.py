@@ -30,22 +30,6 @@ FAULTS_MAX: Final = 3
 """The maximum number of causes, and of other active faults, that are listed."""
 
 
-def circumstances(
-    anomaly: Anomaly,
-    history: Sequence[Op],
-    bands: Sequence[Application],
-    nodes: Sequence[str] = (),
-    *,
-    aftermath_ns: int = -1,
-) -> str:
-    """Describe in one line the faults that caused an anomaly or were active when it occurred.
-
-    If there were none, describe the last fault that ended at most ``aftermath_ns`` earlier.
-    """
-    lines = _fault_lines(anomaly, history, bands, nodes, aftermath_ns)
-    return "; ".join(f"{label}: {text}" for label, text, _ in lines)
-
-
 def context_lines(
     anomaly: Anomaly,
     history: Sequence[Op],

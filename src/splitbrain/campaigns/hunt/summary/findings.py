@@ -90,9 +90,8 @@ def _evidence(finding: Finding) -> Iterator[Entry]:
     is_shown = True
     for label, text in split_details(finding.details)[0]:
         if label:
-            is_shown = (
-                is_evidence(label) and label != "note"
-            )  # the warnings of earlier versions
+            is_old_warning = label == "note"  # earlier versions stored it under this label
+            is_shown = is_evidence(label) and not is_old_warning
         if is_shown:
             yield Entry(label, text)
 
