@@ -74,12 +74,15 @@ TOPICS = {
     "Simulation": "CoveragePoint Agreement",
 }
 DETAILED = (
-    "run check RunResult SystemUnderTest Deployment Server Driver FaultModel protocols Program "
+    "run check RunResult Server Driver FaultModel protocols Program "
     "SqlDatabase Dialect Stack Sweep Service Definite Undecodable Taken outcome "
     "undetermined_after_retry Versioned proxied report_revision Workload fault FaultWording Play "
     "StandardOptions FaultInjector SequentialObject Variations Anomaly Result maintenance"
 )
-"""The names whose whole docstring is shown, because most plugins or correct verdicts need it."""
+"""The names whose whole docstring is shown, because most plugins or correct verdicts need it.
+
+``SystemUnderTest`` and ``Deployment`` have their own page, systems.md.
+"""
 UNLISTED = "__version__"
 """The public names without a section."""
 
