@@ -357,6 +357,27 @@ def test_replicas_may_converge_as_slowly_as_the_options_allow(options, verdict):
     assert ("raise --option converge-seconds" in str(finished)) == (verdict == "invalid")
 
 
+@pytest.mark.parametrize(
+    ("options", "time_limit", "written"),
+    [
+        ({"guarantee": "bounded-staleness", "staleness-bound": 15}, 4, 1),
+        (EVENTUAL | {"converge-seconds": 15}, 4, 1),
+        (EVENTUAL | {"converge-seconds": 1}, 3, 0),
+    ],
+)
+def test_a_write_that_arrives_late_is_not_lost(monkeypatch, options, time_limit, written):
+    monkeypatch.setattr(witness_keys, "_OWN_KEYS_MAX", WITNESS_KEY)
+
+    class Late(Session):
+        async def get(self, key):
+            if int(key) == WITNESS_KEY and self.store.now() < 12:
+                return None
+            return await super().get(key)
+
+    finished = run(Late, options=options, time_limit=time_limit)
+    assert (finished.kinds, stats(finished)["written"]) == (set(), written), str(finished)
+
+
 def test_a_run_without_writes_gets_advice_about_its_option():
     assert "set --option read-share" in str(run(options={"read-share": 1}))
 

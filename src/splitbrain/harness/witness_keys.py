@@ -230,6 +230,9 @@ class WitnessKeys:
         witness = next(filter(record.is_lost, self._unseen), None)
         if witness is None:
             return
+        unread = msgspec.structs.replace(witness, misses=[])
+        if await self._read_back(plan, unread, workers, 0) is not None or not unread.misses:
+            return  # the write has arrived late, or may have
         completion = await self._execute(workers[0], plan.operations(witness.key).write)
         if completion.type != "ok":
             return

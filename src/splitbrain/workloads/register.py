@@ -118,7 +118,10 @@ def register(spec: TestSpec) -> Workload:
         },
     )
     workload = with_durability(workload, spec, Register(ordered=False), single_key("write"))
-    return with_witness_keys(workload, spec, witness, may_lag=True, window=options)
+    lag_s = max(settle_s, bound_s or 0.0)
+    return with_witness_keys(
+        workload, spec, witness, may_lag=True, allowed_lag_s=lag_s, window=options
+    )
 
 
 WORKLOADS = {"register": register}

@@ -41,6 +41,7 @@ def with_witness_keys(
     operations: Operations,
     *,
     may_lag: bool | None = None,
+    allowed_lag_s: float = 0.0,
     reads_consume: bool = False,
     window: KeyWindow | TxnWindow | None = None,
 ) -> Workload:
@@ -48,7 +49,8 @@ def with_witness_keys(
 
     ``may_lag`` is whether a read may be stale. By default, that depends on the isolation level of
     transactions, and other reads must be current. ``window`` describes the keys of a workload in
-    which the witness's write is an ordinary operation on one register.
+    which the witness's write is an ordinary operation on one register. ``allowed_lag_s`` is the lag
+    that the workload's own checkers accept, which may exceed ``catch-up-seconds``.
     """
     options = DurabilityOptions.of(spec)
     try:
@@ -71,7 +73,7 @@ def with_witness_keys(
         operations=operations,
         count=count,
         reserved=reserved,
-        catch_up_s=options.catch_up_seconds if may_lag else None,
+        catch_up_s=max(options.catch_up_seconds, allowed_lag_s) if may_lag else None,
         reads_consume=reads_consume,
         why_not=_why_not(workload, spec),
         own_keys=own_keys,
