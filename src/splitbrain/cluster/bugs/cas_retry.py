@@ -26,7 +26,7 @@ class CasRetry(Resent):
         nemesis=("client-net",),
         harmless=("clock",),
         needs_fault=True,
-        options={"op-timeout": 0.6, "quiet": 0.5},
+        options={"op-timeout": 0.6, "quiet": 0.5, "unproven-share": 0.5},
         spec={"nemesis_interval_s": 1.0, "time_limit_s": 30.0},
         share=13,
     )
