@@ -81,8 +81,8 @@ def _disable_address_randomization() -> None:
 
 
 def _install(*, simulates_sqlite: bool) -> None:
-    if sys.version_info[:2] == (3, 14):
-        # Its ctypes imports these modules, but only uses them on Android.
+    if "sysconfig" in sys.modules:
+        # The ctypes of some 3.13 and 3.14 releases imports these, but only uses them on Android.
         for name in ("sysconfig", "threading"):
             sys.modules.pop(name, None)
     loaded = {"threading", "socket", "selectors", "random", "signal"} & sys.modules.keys()
