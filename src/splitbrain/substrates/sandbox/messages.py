@@ -116,7 +116,7 @@ class Event(NamedTuple):
             that the caller has chosen. The tracer reports ``gap`` if it may have missed a change,
             and ``late`` if it has extended a timeout.
         subject: an address, a path, or for the tracer a reason or the name of a system call.
-        route: as in ``over UDP``.
+        route: as in ``over UDP``, or ``by changing notes.txt``.
         program: the name of the calling process, unless that is the first one.
         callee: for ``direct``, the caller that owns the address.
         socket: for ``direct``, the inode of the caller's socket.
@@ -154,7 +154,7 @@ class Event(NamedTuple):
     def __str__(self) -> str:
         """Describe a refusal."""
         if self.kind == "unwritable":
-            return f"{self.sender} tried to change {self.subject}"
+            return f"{self.sender} tried to change {self.subject} {self.route}".rstrip()
         return f"{self.sender} tried to reach {self.subject} {self.route}"
 
 

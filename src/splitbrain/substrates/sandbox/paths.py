@@ -117,7 +117,7 @@ class Paths:
 
     Args:
         layers: the directories in which writes are harmless.
-        on_refusal: called with the thread and the path.
+        on_refusal: called with the thread, the path, and words that describe the change.
 
     Attributes:
         writable: the patterns for ``is_within``.
@@ -128,7 +128,7 @@ class Paths:
         self,
         writable: list[str],
         layers: Collection[str],
-        on_refusal: Callable[[int, str], None],
+        on_refusal: Callable[[int, str, str], None],
     ) -> None:
         self.writable = writable
         self._layers = layers
@@ -205,7 +205,7 @@ class Paths:
         changed = os.path.dirname(seen) if is_entry or not exists else seen
         is_possible = os.access(changed, os.W_OK) or os.lstat(changed).st_uid == os.geteuid()
         if is_possible and not CACHES.search(path):
-            self._on_refusal(thread, path)
+            self._on_refusal(thread, path, "")
         return errno.EACCES
 
 
@@ -230,7 +230,8 @@ class OverlaidPaths(Paths):
             changed = path
         should_succeed = self._is_the_users(changed) and not CACHES.search(path)
         if should_succeed and not _copy_to_layer(f"/proc/{thread}/root{changed}"):
-            self._on_refusal(thread, os.path.dirname(path))
+            directory, name = os.path.split(path)
+            self._on_refusal(thread, directory, f"by changing {name}")
         return None
 
     def _rename(self, thread: int, source: str, target: str) -> int | None:
@@ -239,7 +240,10 @@ class OverlaidPaths(Paths):
             status = os.lstat(seen)
             is_merged = stat.S_ISDIR(status.st_mode) and status.st_nlink == 1
             if is_merged:  # with the real directory, unlike one that has replaced it
-                self._on_refusal(thread, os.path.dirname(source))
+                directory, name = os.path.split(source)
+                self._on_refusal(
+                    thread, directory, f"by renaming the existing directory {name}"
+                )
         return super()._rename(thread, source, target)
 
     def _is_the_users(self, path: str) -> bool:

@@ -220,9 +220,9 @@ class _Supervisor:
     def decide_creation(self, thread: int, path: str) -> int | None:
         return self._paths.create(thread, path)
 
-    def _refuse_change(self, thread: int, path: str) -> None:
+    def _refuse_change(self, thread: int, path: str, route: str) -> None:
         caller, program = self.identify(thread)
-        self.record(Event("unwritable", caller, path, program=program))
+        self.record(Event("unwritable", caller, path, route, program))
 
     def record(self, event: Event) -> None:
         if event.kind != "nowhere":

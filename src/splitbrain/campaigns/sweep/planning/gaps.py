@@ -104,9 +104,10 @@ class BypassTally:
 def _escape_gap(bypass: Bypass) -> Reason:
     sender = bypass.sender or bypass.caller
     if bypass.kind == "unwritable":
+        route = f" {bypass.route}," if bypass.route else ""
         return Reason(
             BYPASSED,
-            f"{sender} tried to change {bypass.callee} outside the test, which was refused",
+            f"{sender} tried to change {bypass.callee} outside the test,{route} which was refused",
             "no throwaway layer can take that change here, so keep the file in {data}, or create "
             "it in the directory that HOME or TMPDIR names",
         )
