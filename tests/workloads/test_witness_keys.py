@@ -169,7 +169,26 @@ def test_a_dropped_write_is_lost_if_the_system_stores_that_key_later(options, re
             return await super().get(key)
 
     finished = run(Dropping, options=options)
-    assert finished.kinds == (set() if read_error else {"lost-witness"}), str(finished)
+    assert finished.kinds == {"lost-witness"}, str(finished)
+
+
+def test_a_key_that_expires_before_any_read_succeeds_is_not_lost():
+    written_s = []
+
+    class Expiring(Session):
+        async def put(self, key, value):
+            if int(key) == WITNESS_KEY:
+                written_s.append(self.store.now())
+            await super().put(key, value)
+
+        async def get(self, key):
+            if int(key) == WITNESS_KEY and self.store.now() < 1:
+                raise Definite("unavailable")
+            if int(key) == WITNESS_KEY and self.store.now() > written_s[-1] + 0.5:
+                return None
+            return await super().get(key)
+
+    assert run(Expiring).valid
 
 
 def test_an_unreadable_key_makes_the_verdict_unknown():

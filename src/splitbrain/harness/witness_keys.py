@@ -77,7 +77,7 @@ class WitnessKeys:
         self._used_keys = 0
         self._written: list[Witness] = []
         self._unseen: list[Witness] = []
-        """The keys that every read missed, although their writes were acknowledged."""
+        """The keys that every successful read missed, although their writes were acknowledged."""
         self._problem = ""
         self._is_unsupported = False
         self.side_effects: list[Op] = []
@@ -196,29 +196,28 @@ class WitnessKeys:
     ) -> int | None:
         """Return a worker that has read the key's value, or None if none did by the deadline.
 
-        If all reads have returned something else, the last one of each node becomes a miss.
+        Each node's first other result then becomes a miss, unless a read may have removed the value.
         """
         operations = plan.operations(witness.key)
         pause_s = _FIRST_PAUSE_S
         misses: dict[str, WitnessRead] = {}
-        has_errors = False
+        may_be_consumed = False
         while not self._is_stopped():
             for worker in sorted(workers, key=lambda n: self._nodes[n] != witness.node):
                 completion = await self._execute(worker, operations.read)
                 if _has_result(completion, operations.result, plan):
                     return worker
                 if completion.type == "ok":
-                    misses[self._nodes[worker]] = self._miss(
-                        worker, completion, operations.result
-                    )
-                else:
-                    has_errors = True
+                    miss = self._miss(worker, completion, operations.result)
+                    misses.setdefault(miss.node, miss)
+                elif plan.reads_consume and completion.type == "info":
+                    may_be_consumed = True
             if self._now_ns() >= deadline_ns:
                 break
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
         self._problem = "a write was acknowledged, but could not be read back"
-        if not has_errors:
+        if not may_be_consumed:
             witness.misses = list(misses.values())
             witness.waited_s = (self._now_ns() - witness.written_ns) / 1e9
         return None
@@ -227,18 +226,23 @@ class WitnessKeys:
         self, plan: WitnessPlan, record: WitnessRecord, workers: Sequence[int]
     ) -> None:
         """Record the loss of a key that was never read back, if the system can store that key."""
-        witness = next(filter(record.is_lost, self._unseen), None)
-        if witness is None:
+        if not self._unseen:
             return
-        unread = msgspec.structs.replace(witness, misses=[])
-        if await self._read_back(plan, unread, workers, 0) is not None or not unread.misses:
-            return  # the write has arrived late, or may have
+        witness = self._unseen[0]
+        blind_s = (witness.misses[0].time_ns - witness.written_ns) / 1e9
+        witness.misses = []
+        await self._read_back(plan, witness, workers, 0)
+        if not record.is_lost(witness):
+            return
         completion = await self._execute(workers[0], plan.operations(witness.key).write)
         if completion.type != "ok":
             return
         control = Witness(
             key=witness.key, node=self._nodes[workers[0]], written_ns=self._now_ns()
         )
+        await asyncio.sleep(
+            blind_s
+        )  # the first write may have expired before any read succeeded
         deadline_ns = self._now_ns() + (plan.catch_up_s or 0.0) * 1e9
         if await self._read_back(plan, control, workers, deadline_ns) is not None:
             witness.was_read_back = False
