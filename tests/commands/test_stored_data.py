@@ -229,7 +229,7 @@ def test_a_finding_is_accepted_and_exported(succeed):
 @pytest.mark.parametrize("release", ["b8c58942"])
 def test_the_finding_of_an_older_simulator_is_never_gone(succeed):
     output = succeed("verify", only_finding().id, "--confidence", 0.6, codes=[3])
-    assert "only an older simulator has shown it to fail" in output
+    assert "an older simulator recorded it" in output
 
 
 def test_a_finding_is_verified_and_shrunk(succeed):

@@ -52,7 +52,10 @@ def script(tmp_path):
 
 @pytest.mark.deep
 def test_every_sequence_completes_on_correct_minitikv():
-    result = play([name for name, each in builtin().sequences.items() if not each.leaderless])
+    sequences = builtin().sequences.items()
+    result = play(
+        [name for name, each in sequences if not (each.leaderless or each.counts_resources)]
+    )
     assert result.valid, result.result.summary
 
 

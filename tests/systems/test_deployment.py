@@ -292,6 +292,8 @@ def test_inherited_options_and_released_settings_are_accepted(system, options):
     ("system", "deployment", "advice"),
     [
         ({"fault": sb.FaultModel()}, {}, "Define faults,"),
+        ({"level": lambda self, spec: "serializable"}, {}, "Define consistency,"),
+        ({}, {"leads": lambda self, node: True}, "Define is_leader,"),
         ({"faults": [sb.Fault.KILL]}, {}, "must set faults to"),
         ({"is_ready": lambda self, node: True}, {}, "method of its Deployment"),
         ({"server": sb.Server(ports="peer")}, {}, "must set ports to a tuple"),

@@ -410,11 +410,10 @@ def _with_level(spec: TestSpec, system: SystemUnderTest, given: ConsistencyOptio
     if given.level is not None or {"txn", vocabulary} & system.vocabularies:
         from splitbrain.checkers.isolation.levels import level_of, with_canonical_name
 
-        level = (
-            (promised := system.consistency(spec)) and with_canonical_name(promised)
-            if given.level is None
-            else level_of(given.level)
-        )
+        if given.level is not None:
+            level = level_of(given.level)
+        elif promised := system.consistency(spec):
+            level = with_canonical_name(promised)
     elif spec.workload == "register" and system.consistency(spec) == "read-after-write":
         level = "read-after-write"
     timestamps = system.driver.timestamps or "txn" not in system.vocabularies

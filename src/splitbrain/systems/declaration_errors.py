@@ -2,7 +2,8 @@
 
 A system enables features by defining members with certain names. A misspelled or misplaced member
 would therefore silently disable its feature, and the test would pass without it. A name counts as
-misspelled if it resembles a missing one. Names that start with an underscore are exempt.
+misspelled if it resembles a missing one, or is its synonym. Names that start with an underscore are
+exempt.
 """
 
 from __future__ import annotations
@@ -32,6 +33,19 @@ _TYPO_SIMILARITY: Final = 0.87
 _COMMON_NAMES: Final = ("client", "server", "driver", "options", "name")
 """The members of a system whose names a deployment may use for its own purposes."""
 _GUIDE: Final = "docs/reference/systems.md"
+_SYNONYMS: Final = {
+    "level": "consistency",
+    "refused": "classify_error",
+    "leads": "is_leader",
+    "primaries": "leaders",
+    **dict.fromkeys(("ready", "serves"), "is_ready"),
+    **dict.fromkeys(
+        ("fault_model", "withstands", "also_withstands", "further_faults"), "faults"
+    ),
+    **dict.fromkeys(("failure_log_lines", "expected_log_lines"), "server"),
+    **dict.fromkeys(("timestamps", "retried_vocabularies"), "driver"),
+}
+"""Names that would cause a wrong verdict if they were ignored, with the member that is meant."""
 _METHODS: Final[Mapping[str, tuple[str, ...]]] = {
     **PARAMETERS,
     **{
@@ -165,6 +179,11 @@ def _misnamed(name: str, owner: type, known: Collection[str]) -> Iterator[str]:
     """Report a member whose name resembles one that splitbrain uses and the class is missing."""
     if name in known:
         return
-    missing = {*known} - {own for own, _ in _own_members(owner)}
-    for new in difflib.get_close_matches(name, missing, n=1, cutoff=_TYPO_SIMILARITY):
+    defined = {own for own, _ in _own_members(owner)}
+    if name in _SYNONYMS:
+        intended = [] if _SYNONYMS[name] in defined else [_SYNONYMS[name]]
+    else:
+        missing = {*known} - defined
+        intended = difflib.get_close_matches(name, missing, n=1, cutoff=_TYPO_SIMILARITY)
+    for new in intended:
         yield f"defines {name}, which splitbrain does not use. Define {new}, or rename it to _{name}"

@@ -52,7 +52,7 @@ _REASONS: Final[dict[Reason, str]] = {
     "old-build-passes": "the old build does not show the finding either",
     "error": "the test does not run",
     "interrupted": "the verification was interrupted",
-    "older-simulator": "the test passes, but only an older simulator has shown it to fail",
+    "older-simulator": "the test passes, but an older simulator recorded it",
     "changed-calls": "the attempt passes, but the application's calls have changed",
 }
 
