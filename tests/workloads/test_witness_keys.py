@@ -172,6 +172,24 @@ def test_a_dropped_write_is_lost_if_the_system_stores_that_key_later(options, re
     assert finished.kinds == {"lost-witness"}, str(finished)
 
 
+def test_keys_may_expire_in_a_store_whose_reads_lag():
+    written_s = {}
+
+    class Lagging(Session):
+        async def put(self, key, value):
+            written_s[int(key)] = self.store.now()
+            await super().put(key, value)
+
+        async def get(self, key):
+            age_s = self.store.now() - written_s.get(int(key), 0)
+            if int(key) >= WITNESS_KEY and not 0.1 < age_s < 2:
+                return None
+            return await super().get(key)
+
+    finished = run(Lagging, options=EVENTUAL)
+    assert "keys expire" in str(unchecked(finished.result)), str(finished)
+
+
 def test_a_key_that_expires_before_any_read_succeeds_is_not_lost():
     written_s = []
 

@@ -234,19 +234,26 @@ class WitnessKeys:
         await self._read_back(plan, witness, workers, 0)
         if not record.is_lost(witness):
             return
-        completion = await self._execute(workers[0], plan.operations(witness.key).write)
-        if completion.type != "ok":
+        for worker in (*workers, *workers):
+            completion = await self._execute(worker, plan.operations(witness.key).write)
+            if completion.type != "fail":
+                break
+        else:
             return
-        control = Witness(
-            key=witness.key, node=self._nodes[workers[0]], written_ns=self._now_ns()
-        )
+        control = Witness(key=witness.key, node=self._nodes[worker], written_ns=self._now_ns())
         await asyncio.sleep(
             blind_s
         )  # the first write may have expired before any read succeeded
-        deadline_ns = self._now_ns() + (plan.catch_up_s or 0.0) * 1e9
-        if await self._read_back(plan, control, workers, deadline_ns) is not None:
+        if await self._becomes_readable(plan, control, workers):
             witness.was_read_back = False
             record.written.append(witness)
+
+    async def _becomes_readable(
+        self, plan: WitnessPlan, witness: Witness, workers: Sequence[int]
+    ) -> bool:
+        """Whether a read returns the key's value, within the time for which replicas may lag."""
+        deadline_ns = self._now_ns() + (plan.catch_up_s or 0.0) * 1e9
+        return await self._read_back(plan, witness, workers, deadline_ns) is not None
 
     def _miss(self, worker: int, completion: Op, expected: Any) -> WitnessRead:
         returned = f"returned {excerpt(_value_of(completion))}, not {excerpt(expected)}"
@@ -281,7 +288,7 @@ class WitnessKeys:
         age_s = (self._now_ns() - record.written[0].written_ns) / 1e9
         wait_s = min(age_s, _EXPIRY_MAX_S)
         control = await self._write_one(plan, workers[0])
-        if control is None or await self._read_back(plan, control, workers, 0) is None:
+        if control is None or not await self._becomes_readable(plan, control, workers):
             return None
         if plan.reads_consume:  # reading it back has removed the value
             control = await self._write_one(plan, workers[0])
