@@ -98,6 +98,15 @@ def test_a_fault_without_effect_makes_the_verdict_unknown() -> None:
     assert {proof["effective"] for proof in proofs(recorded, "start-rewind")} == {False}
 
 
+def test_a_bug_that_leaves_a_fault_unhealed_ends_the_run() -> None:
+    start = "async def heal(run, node):\n"
+    broken = FAULT.replace(start, start + "    run.world\n")
+    exit_code, stdout, _ = run(
+        broken, FAULT_COMMAND.replace("--time-limit 30", "--time-limit 7")
+    )
+    assert (exit_code, "VALID" in stdout) == (4, False)
+
+
 def test_the_fault_class_is_proven_by_round_trip_times() -> None:
     exit_code, _, recorded = run(FAULT_CLASS, FAULT_COMMAND.replace("rewind", "slow-sender"))
     assert exit_code == 0

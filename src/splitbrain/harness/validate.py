@@ -19,6 +19,7 @@ from splitbrain.contracts.fault import Proof
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator
 from splitbrain.contracts.workload import Client
 from splitbrain.errors import HarnessError, describe_origin, mistake_in
+from splitbrain.harness.heal import HEAL_ALL
 from splitbrain.history.op import NEMESIS, Op, unwritable
 
 _CLIENT_TYPES = ("ok", "fail", "info")
@@ -416,6 +417,10 @@ class MistakeDetector:
         is_expected = (op.error or "").partition(":")[0] in self._answers
         mistake = None if is_expected or not op.error else (op.ext or {}).get(MISTAKE)
         if op.process == NEMESIS:
+            if (
+                mistake and op.f == HEAL_ALL
+            ):  # the checkers would blame the system for the fault
+                return f"{mistake}; a fault could not be healed because of this error"
             if not mistake:
                 self._working_faults.add(op.f)
             if not mistake or op.f in self._working_faults or not op.f.startswith("start-"):

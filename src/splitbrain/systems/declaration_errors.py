@@ -33,19 +33,24 @@ _TYPO_SIMILARITY: Final = 0.87
 _COMMON_NAMES: Final = ("client", "server", "driver", "options", "name")
 """The members of a system whose names a deployment may use for its own purposes."""
 _GUIDE: Final = "docs/reference/systems.md"
-_SYNONYMS: Final = {
-    "level": "consistency",
-    "refused": "classify_error",
-    "leads": "is_leader",
-    "primaries": "leaders",
-    **dict.fromkeys(("ready", "serves"), "is_ready"),
-    **dict.fromkeys(
-        ("fault_model", "withstands", "also_withstands", "further_faults"), "faults"
-    ),
-    **dict.fromkeys(("failure_log_lines", "expected_log_lines"), "server"),
-    **dict.fromkeys(("timestamps", "retried_vocabularies"), "driver"),
+_MEANINGS: Final = {
+    "server": "needs ports same_addresses data_files failure_log_lines expected_log_lines",
+    "driver": "drivers timestamps retried_vocabularies proxied_clients",
+    "faults": "fault_model withstands also_withstands further_faults",
+    "variations": "hunt_settings hunt_options hunt_client_options hunt_presets hunt_node_counts "
+    "world_options",
+    "timeouts": "election_timeout_s op_timeout_s default_op_timeout_s",
+    "consistency": "level",
+    "classify_error": "refused",
+    "is_ready": "ready serves",
+    "is_leader": "leads",
+    "leaders": "primaries",
+    "close": "disconnect",
 }
-"""Names that would cause a wrong verdict if they were ignored, with the member that is meant."""
+_SYNONYMS: Final = {
+    name: member for member, names in _MEANINGS.items() for name in names.split()
+}
+"""The member that each name suggests. Ignoring one of these could cause a wrong verdict."""
 _METHODS: Final[Mapping[str, tuple[str, ...]]] = {
     **PARAMETERS,
     **{
@@ -179,11 +184,12 @@ def _misnamed(name: str, owner: type, known: Collection[str]) -> Iterator[str]:
     """Report a member whose name resembles one that splitbrain uses and the class is missing."""
     if name in known:
         return
-    defined = {own for own, _ in _own_members(owner)}
     if name in _SYNONYMS:
-        intended = [] if _SYNONYMS[name] in defined else [_SYNONYMS[name]]
+        definer = next(base for base in owner.__mro__ if name in vars(base))
+        is_helper = _SYNONYMS[name] in vars(definer)
+        intended = [] if is_helper else [_SYNONYMS[name]]
     else:
-        missing = {*known} - defined
+        missing = {*known} - {own for own, _ in _own_members(owner)}
         intended = difflib.get_close_matches(name, missing, n=1, cutoff=_TYPO_SIMILARITY)
     for new in intended:
         yield f"defines {name}, which splitbrain does not use. Define {new}, or rename it to _{name}"
