@@ -134,11 +134,11 @@ class WitnessKeys:
                 elif not record.is_lost(witness):
                     break
             await self._repeat_reads(plan, record, record.written, workers)
+        if workers and not self._is_unsupported:
+            await self._add_dropped_write(plan, record, workers)
         are_all_lost = bool(record.written) and all(map(record.is_lost, record.written))
         if are_all_lost and not plan.is_requested:
             record.expiry_s = await self._expiry_s(plan, record, workers)
-        if workers and not self._is_unsupported:
-            await self._add_dropped_write(plan, record, workers)
         if workers and not (record.written or plan.why_not or self._is_unsupported):
             record.is_temporary = await self._works_now(plan, workers)
         self._record = record
@@ -229,7 +229,6 @@ class WitnessKeys:
         if not self._unseen:
             return
         witness = self._unseen[0]
-        blind_s = (witness.misses[0].time_ns - witness.written_ns) / 1e9
         witness.misses = []
         await self._read_back(plan, witness, workers, 0)
         if not record.is_lost(witness):
@@ -241,9 +240,6 @@ class WitnessKeys:
         else:
             return
         control = Witness(key=witness.key, node=self._nodes[worker], written_ns=self._now_ns())
-        await asyncio.sleep(
-            blind_s
-        )  # the first write may have expired before any read succeeded
         if await self._becomes_readable(plan, control, workers):
             witness.was_read_back = False
             record.written.append(witness)
