@@ -9,6 +9,8 @@ import pytest
 from click.testing import CliRunner
 
 from splitbrain.cli import main
+from splitbrain.harness.validate import MistakeDetector
+from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.runs import StoredRun, read_run
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
@@ -105,6 +107,13 @@ def test_a_bug_that_leaves_a_fault_unhealed_ends_the_run() -> None:
         broken, FAULT_COMMAND.replace("--time-limit 30", "--time-limit 7")
     )
     assert (exit_code, "VALID" in stdout) == (4, False)
+
+
+def test_a_bug_in_every_stop_of_a_fault_is_a_reason_to_end_the_run() -> None:
+    mistake = {"mistake": "fault.py:9: AttributeError: 'Stall' object has no attribute 'world'"}
+    stop = Op(process=NEMESIS, type="info", f="stop-stall", error="AttributeError", ext=mistake)
+    detector = MistakeDetector((), ())
+    assert any(detector.observe(stop) for _ in range(3))
 
 
 def test_the_fault_class_is_proven_by_round_trip_times() -> None:

@@ -409,7 +409,7 @@ class MistakeDetector:
         self._used_keys: set[str] = set()
         """Keys on which a function has succeeded."""
         self._working_faults: set[str] = set()
-        """The fault-starting functions that have succeeded at least once."""
+        """The functions of faults that have succeeded at least once."""
 
     def observe(self, completion: Op) -> str | None:
         """Return the reason to abort the run after this completion, or None to continue."""
@@ -420,10 +420,11 @@ class MistakeDetector:
             if (
                 mistake and op.f == HEAL_ALL
             ):  # the checkers would blame the system for the fault
-                return f"{mistake}; a fault could not be healed because of this error"
+                return f"{mistake}; healing the faults failed with this error"
             if not mistake:
                 self._working_faults.add(op.f)
-            if not mistake or op.f in self._working_faults or not op.f.startswith("start-"):
+            is_start_or_stop = op.f.startswith(("start-", "stop-"))
+            if not mistake or op.f in self._working_faults or not is_start_or_stop:
                 return None
         elif not self._unserved_functions:
             return None
