@@ -417,9 +417,8 @@ class MistakeDetector:
         is_expected = (op.error or "").partition(":")[0] in self._answers
         mistake = None if is_expected or not op.error else (op.ext or {}).get(MISTAKE)
         if op.process == NEMESIS:
-            if (
-                mistake and op.f == HEAL_ALL
-            ):  # the checkers would blame the system for the fault
+            if mistake and op.f == HEAL_ALL:
+                # The checkers would blame the system for the fault.
                 return f"{mistake}; healing the faults failed with this error"
             if not mistake:
                 self._working_faults.add(op.f)
