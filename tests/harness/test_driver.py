@@ -115,9 +115,15 @@ def test_a_node_is_blamed_for_not_serving_only_if_the_faults_were_healed(toy, he
     async def serves(name):
         return run.testbed.node(name).incarnation == run.testbed.node("n2").incarnation
 
+    async def invoke(op, usual_invoke=run.nemesis.invoke):
+        if op.f == "heal-all" and not heals:
+            raise OSError("the host is unreachable")
+        return await usual_invoke(op)
+
     run.system.accepts_clients, run.checks_restarts = serves, True
     run.nemesis.functions |= {"heal-all"}
-    run.heals = [{"f": "heal-all", "value": {"targets": [] if heals else ["unknown"]}}]
+    run.nemesis.invoke = invoke
+    run.heals = [{"f": "heal-all", "value": {}}]
     run.run()
     assert list(run.phases()["end"].value.get("stuck", ())) == ["n1"] * heals
 
