@@ -188,6 +188,7 @@ def _keep_reports(early_config: pytest.Config) -> None:
     from splitbrain.substrates.sandbox import inside
 
     if not is_single_test(early_config):
+        from splitbrain.pytest_plugin.reports import results_directory
         from splitbrain.pytest_plugin.sandbox import requested_reports
 
         for path in (*requested_reports(early_config), results_directory(early_config)):
@@ -205,9 +206,9 @@ def _begin_suite_sweep(config: pytest.Config) -> None:
         disable_coverage_plugin(config)
         config.pluginmanager.register(SuiteSession(connection))
     else:
-        from splitbrain.pytest_plugin.suite import run_suite_sweep
+        from splitbrain.pytest_plugin.launcher import run_pytest
 
-        raise SystemExit(run_suite_sweep(config, results_directory(config)))
+        raise SystemExit(run_pytest(list(map(str, config.invocation_params.args))))
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -334,6 +335,7 @@ class Runner:
     def run(self, words: Mapping[str, Any], seed_offset: int = 0) -> WatchedResult:
         __tracebackhide__ = True
         from splitbrain.errors import SplitbrainError, Unsupported, report_unexpected
+        from splitbrain.pytest_plugin.reports import results_directory
         from splitbrain.runner.request import run_trial
         from splitbrain.runner.run import Abandoned
 
@@ -401,17 +403,6 @@ class Runner:
         base_seed = self._item.config.stash[_BASE_SEED_KEY]
         seed_text = f"{base_seed} {_stable_id(self._item)} {repetition} {len(self._results)}"
         return int.from_bytes(hashlib.sha256(seed_text.encode()).digest()[:8]) % _SEED_COUNT
-
-
-def results_directory(config: pytest.Config) -> Path:
-    directory = config.getoption("--splitbrain-results-dir", None)
-    directory = directory or getattr(
-        config.known_args_namespace, "splitbrain_results_dir", None
-    )
-    if directory is not None:
-        return Path(config.invocation_params.dir, directory)
-    directory = config.getini("splitbrain_results_dir") or "store"
-    return Path(config.rootpath, directory)
 
 
 def _repetition(item: pytest.Item) -> int:
@@ -547,6 +538,7 @@ def _sweep_here(
 ) -> None:
     from splitbrain.pytest_plugin import relay
     from splitbrain.pytest_plugin.items import ItemAttempts
+    from splitbrain.pytest_plugin.reports import results_directory
     from splitbrain.pytest_plugin.second_session import COPY_PLUGIN, RELAY_PLUGIN
     from splitbrain.pytest_plugin.sweeps import SweptTest
 

@@ -11,8 +11,8 @@ from typing import Final
 
 import pytest
 
-from splitbrain import pytest_plugin
 from splitbrain.errors import RequestError
+from splitbrain.pytest_plugin.reports import results_directory
 from splitbrain.pytest_plugin.sandbox import permissions_for
 from splitbrain.pytest_plugin.second_session import session_argv
 from splitbrain.pytest_plugin.suite import run_suite_sweep
@@ -26,6 +26,11 @@ _LOADING_PLUGINS: Final = (
     (pytest.Config, "_validate_plugins"),
 )
 """pytest has no option that ignores the plugins in ``addopts``."""
+_PATH_OPTIONS: Final = (
+    "--splitbrain-sweep",
+    "--splitbrain-writable",
+    "--splitbrain-results-dir",
+)
 
 
 class _OptionsRead(BaseException):
@@ -39,19 +44,35 @@ class _Reader:
         yield  # a wrapper precedes that of splitbrain's own plugin
 
 
+def _with_joined_paths(arguments: Sequence[str]) -> list[str]:
+    """Pytest looks for its configuration before it loads plugins, and takes such values for tests.
+
+    >>> _with_joined_paths(["--splitbrain-sweep", "../servers.py", "tests"])
+    ['--splitbrain-sweep=../servers.py', 'tests']
+    """
+    joined: list[str] = []
+    for word in arguments:
+        if joined and joined[-1] in _PATH_OPTIONS and not word.startswith("-"):
+            joined[-1] += f"={word}"
+        else:
+            joined.append(word)
+    return joined
+
+
 def run_pytest(arguments: Sequence[str]) -> int:
+    joined = _with_joined_paths(arguments)
     try:
         with pytest.MonkeyPatch.context() as patch:
             for owner, method in _LOADING_PLUGINS:
                 patch.setattr(owner, method, lambda *_, **__: None)
-            return pytest.main(list(arguments), plugins=[pytest_plugin, _Reader()])
+            return pytest.main(joined, plugins=[__package__, _Reader()])
     except _OptionsRead as read:
         (config,) = read.args
     options = config.known_args_namespace
     if options.splitbrain_sweep is not None and not options.help:
-        return run_suite_sweep(config, pytest_plugin.results_directory(config))
+        return run_suite_sweep(config, results_directory(config))
     if options.splitbrain_no_sandbox:
         raise RequestError(
             "to run without the sandbox, use pytest instead of splitbrain pytest"
         )
-    return run_in_sandbox(session_argv(arguments), permissions_for(config))
+    return run_in_sandbox(session_argv(joined), permissions_for(config))

@@ -1,7 +1,8 @@
-"""Completes pytest's reports, from which it writes its output and its JUnit file."""
+"""Locates splitbrain's reports, and completes those from which pytest writes its own output."""
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Final
 
 import pytest
@@ -9,6 +10,17 @@ import pytest
 from splitbrain.masking import mask
 
 ENDS_SESSION: Final = (KeyboardInterrupt, pytest.exit.Exception)
+
+
+def results_directory(config: pytest.Config) -> Path:
+    directory = config.getoption("--splitbrain-results-dir", None)
+    directory = directory or getattr(
+        config.known_args_namespace, "splitbrain_results_dir", None
+    )
+    if directory is not None:
+        return Path(config.invocation_params.dir, directory)
+    directory = config.getini("splitbrain_results_dir") or "store"
+    return Path(config.rootpath, directory)
 
 
 def log_reports(
