@@ -18,6 +18,7 @@ from splitbrain.campaigns.sweep.suite.messages import (
     Collection,
     Ending,
     Order,
+    Outcome,
 )
 from splitbrain.campaigns.sweep.suite.project import Project
 from splitbrain.campaigns.sweep.suite.reactions import Reactions
@@ -30,7 +31,7 @@ class SuiteSession:
 
     _reactions: Reactions
     _order: Order
-    _run: ItemRun
+    _run: ItemRun | None
 
     def __init__(self, variable: str) -> None:
         descriptor, _, self._address = variable.partition(" ")
@@ -76,17 +77,33 @@ class SuiteSession:
         return True
 
     def _execute(self, item: pytest.Item, order: Order) -> Ending:
+        if "sweep" in getattr(item, "fixturenames", ()) and item.get_closest_marker("sweep"):
+            return Ending("skipped")  # it is a sweep of its own
         file = item.getparent(pytest.File)  # type: ignore[type-abstract]
-        kept = file if order.is_isolated else item
+        kept = {"function": item, "class": file, "session": None}[order.renewal]
         # A fault may have broken the fixtures of the previous test.
         with contextlib.suppress(Exception, pytest.fail.Exception):
             item.session._setupstate.teardown_exact(kept)  # type: ignore[arg-type]
-        self._body_errors, self._order = None, order
-        self._run = run = ItemRun(item, lambda _: None)
-        run.run()
+        self._body_errors, self._order, self._run = None, order, None
+        item.ihook.pytest_runtest_protocol(item=item, nextitem=item.parent)
         if os.getpid() != self._pid:  # a child of the test has returned to pytest
             os._exit(1)
-        return self._ending(run)
+        if self._run is None:
+            return Ending("unprepared", "a plugin runs it instead of pytest")
+        return self._ending(self._run)
+
+    def pytest_runtest_protocol(self, item: pytest.Item) -> bool:
+        """This follows the hooks of ``conftest.py``, but precedes the plugins that rerun failures."""
+        self._run = ItemRun(item, lambda _: None)
+        item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
+        self._run.run()
+        item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
+        return True
+
+    @pytest.hookimpl(optionalhook=True, tryfirst=True)
+    def pytest_timeout_set_timer(self) -> bool:
+        """The sweep has its own limits, because it pauses a test and delays its calls."""
+        return True
 
     def _ending(self, run: ItemRun) -> Ending:
         failed = [entry for entry in run.reported if entry.report.failed]
@@ -102,9 +119,13 @@ class SuiteSession:
         errors += [AssertionError() for each in failed if each.error is None]
         if not errors or not failed:
             return Ending("passed", is_clean=not failed)
-        is_reported = any(map(self._reactions.is_driver_error, errors))
+        outcome: Outcome = "failed"
+        if any(map(self._reactions.is_report, errors)):
+            outcome = "reported"
+        elif any(map(self._reactions.is_driver_error, errors)):
+            outcome = "cut off"
         return Ending(
-            outcome="reported" if is_reported else "failed",
+            outcome=outcome,
             text=_line_of(failed[0]),
             details=failed[0].report.longreprtext,
             is_clean=len(failed) <= len(errors),
@@ -132,12 +153,16 @@ class SuiteSession:
     @contextlib.contextmanager
     def _body(self) -> Iterator[None]:
         __tracebackhide__ = True
+        if self._run is None:
+            yield
+            return
         self._pause(BODY)
         self._body_errors = errors = []
         reactions = self._reactions
         reactions.begin()
+        is_attempt = self._order.renewal != "function"
         try:
-            with reactions.tracing() if self._order.is_isolated else contextlib.nullcontext():
+            with reactions.tracing() if is_attempt else contextlib.nullcontext():
                 yield
         except BaseException as error:
             errors.append(error)

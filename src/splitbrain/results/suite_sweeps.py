@@ -20,7 +20,8 @@ from splitbrain.results.runs import write_bytes
 SUITES: Final = "suite"
 """The directory in the results directory that has these sweeps."""
 SUITE_FILE: Final = "suite.json"
-_SYSTEM: Final = "tests"
+SYSTEM: Final = "tests"
+"""That of their known findings."""
 
 
 class SiteFailure(msgspec.Struct, frozen=True, kw_only=True):
@@ -33,6 +34,7 @@ class SiteFailure(msgspec.Struct, frozen=True, kw_only=True):
         is_repeated_by_driver: whether that happened without any error for the project's code.
         is_logged: whether the code logged the driver's error, as a warning or worse.
         route: the project's lines that led to the call, from the innermost.
+        callers: the function and the text of each of those lines.
         harm: ``state`` means that the test has passed, but has left other data than usual.
         text: one line about the harm. ``details`` has pytest's report, or the further differences.
     """
@@ -48,6 +50,7 @@ class SiteFailure(msgspec.Struct, frozen=True, kw_only=True):
     is_repeated_by_driver: bool
     is_logged: bool
     route: tuple[str, ...]
+    callers: tuple[str, ...] = ()
     test: str
     harm: Literal["failed", "hung", "state"]
     text: str
@@ -60,8 +63,9 @@ class SiteFailure(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def symptom(self) -> str:
-        """It omits the line's number, which changes with every edit above it."""
-        return f"{self.fault} of {self.kind} at {self.path}, {self.function}: {self.source}"
+        """It omits the numbers of lines, which change with every edit above them."""
+        site = f"{self.fault} of {self.kind} at {self.path}, {self.function}: {self.source}"
+        return ", from ".join([site, *self.callers])
 
 
 class SiteFinding(msgspec.Struct, frozen=True, kw_only=True):
@@ -77,7 +81,7 @@ class SiteFinding(msgspec.Struct, frozen=True, kw_only=True):
 
     def as_known(self, reason: str = "") -> KnownFinding:
         symptoms = tuple(sorted({failure.symptom for failure in self.failures}))
-        return KnownFinding(id=self.id, system=_SYSTEM, symptoms=symptoms, reason=reason)
+        return KnownFinding(id=self.id, system=SYSTEM, symptoms=symptoms, reason=reason)
 
 
 class SuiteRecord(msgspec.Struct, frozen=True, kw_only=True):

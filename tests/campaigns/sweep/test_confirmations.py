@@ -7,10 +7,11 @@ import pytest
 
 from splitbrain.campaigns.sweep.calls import NO_FAULTS, AttemptSchedule
 from splitbrain.campaigns.sweep.searching.confirming import LeadExaminer
-from splitbrain.campaigns.sweep.suite.messages import Ending
+from splitbrain.campaigns.sweep.suite.messages import Ending, Reaction
 from splitbrain.campaigns.sweep.suite.plan import Job, Place, Reach, Target
 from splitbrain.campaigns.sweep.suite.runner import Trial
 from splitbrain.campaigns.sweep.suite.search import SuiteSearch
+from splitbrain.campaigns.sweep.suite.verdict import SuiteVerdict
 
 
 class ScriptedRunner:
@@ -28,6 +29,9 @@ class ScriptedRunner:
         struck = job and SimpleNamespace(fault=job.fault)
         return Trial(Ending("failed" if fails else "passed"), struck=struck)
 
+    def renew_fixtures(self):
+        pass
+
     def end_session(self):
         self.has_faults = False
 
@@ -41,6 +45,37 @@ def test_a_test_that_has_begun_to_fail_without_faults_is_no_finding(broken_from,
     job = Job(Target(Place("shop.py:1", "redis", "INCR"), is_write=True), "lost-reply")
     assert search._try(job, Reach(0.1, "test_deposit", 1, ())) == result
     assert bool(failures) is (result == "failed")
+
+
+class CutOffRunner(ScriptedRunner):
+    """After each fault, the code returns, and the test's next query fails."""
+
+    def attempt(self, *arguments, **keywords):
+        trial = super().attempt(*arguments, **keywords)
+        if trial.struck:
+            trial.ending = Ending("cut off")
+            trial.reaction = Reaction(has_reached_project=True, has_test_continued=True)
+        return trial
+
+
+@pytest.mark.parametrize(
+    ("fault", "is_write", "result", "verdict"),
+    [
+        ("dropped-request", True, "failed", None),
+        ("lost-reply", True, "obscured", "unknown"),
+        ("dropped-request", False, "obscured", "valid"),
+    ],
+)
+def test_a_test_that_is_cut_off_shows_only_a_lost_write(fault, is_write, result, verdict):
+    search = SuiteSearch(CutOffRunner(math.inf), bool, None, lambda _: None)
+    target = Target(Place("shop.py:1", "postgres", "INSERT"), is_write)
+    search.plan.reaches[target] = [Reach(0.1, "test_deposit", 1, ())]
+    search.results.tests["swept"] = 1
+    search._sweep(Job(target, fault))
+    assert list(search.results.jobs.values()) == [result]
+    if verdict:
+        outside = SimpleNamespace(gaps=list)
+        assert SuiteVerdict(search, [], "", {}, outside, (), 0).headline()[0] == verdict
 
 
 @pytest.mark.parametrize(

@@ -116,6 +116,9 @@ def test_a_session_that_a_fault_has_broken_is_replaced(project, server, program)
     record = latest(project)
     assert harms(record) == marked_lines(project / "ledger.py")
     assert "faults_missed" not in record["counts"]
+    for finding in record["findings"]:
+        if finding["id"] != "ledger-deposit":
+            assert "dropped-request" in [each["fault"] for each in finding["failures"]]
 
 
 @needs_redis
@@ -125,7 +128,124 @@ def test_a_bug_is_found_by_any_route_and_giving_up_is_none(project):
     execute(project, "pytest", "routes_tests.py", "--splitbrain-sweep=redis")
     record = latest(project)
     assert harms(record) == marked_lines(project / "routes.py")
-    assert record["counts"]["write_sites_covered"] == record["counts"]["write_sites"] == 11
+    assert record["counts"]["write_sites_covered"] == record["counts"]["write_sites"] == 18
+
+
+SHOP = """
+import contextlib, threading, warnings, redis
+
+client = redis.Redis(connection_pool=redis.ConnectionPool())
+
+def put(key):
+    client.set(key, 1)
+
+def count_visit():
+    with contextlib.suppress(redis.RedisError):
+        put("visited")
+
+def save_order():
+    warnings.warn("old", DeprecationWarning)
+    with contextlib.suppress():
+        put("order")
+
+def notify():
+    thread = threading.Thread(target=client.set, args=("notified", 1))
+    thread.start()
+    return thread
+"""
+SHOP_TESTS = """
+import time, pytest, shop
+
+def test_visit():
+    shop.client.flushall()
+    shop.count_visit()
+    assert shop.client.get("visited")
+
+@pytest.mark.filterwarnings("ignore:old")
+def test_order():
+    time.sleep(0.1)
+    shop.client.flushall()
+    shop.save_order()
+    assert shop.client.get("order")
+
+@pytest.mark.background
+def test_notification():
+    shop.notify().join()
+"""
+SHOP_CONFIGURATION = """
+[pytest]
+addopts = -m "not background"
+markers = background
+filterwarnings = error::DeprecationWarning
+"""
+
+
+@pytest.fixture
+def shop(tmp_path):
+    (tmp_path / "servers.py").write_text(STACK)
+    directory = tmp_path / "backend"
+    directory.mkdir()
+    (directory / "shop.py").write_text(SHOP)
+    (directory / "test_shop.py").write_text(SHOP_TESTS)
+    (directory / "pytest.ini").write_text(SHOP_CONFIGURATION)
+    return directory
+
+
+@needs_redis
+@pytest.mark.processes
+@pytest.mark.deep
+def test_a_known_finding_covers_only_its_own_callers(shop):
+    sweep = ["pytest", "--splitbrain-sweep=redis", "--splitbrain-depth=writes"]
+    assert execute(shop, *sweep, "-k", "visit").returncode == 1
+    assert execute(shop, "splitbrain", "known", "shop-put").returncode == 0
+    assert execute(shop, *sweep).returncode == 0
+    (shop / "shop.py").write_text(SHOP.replace("suppress()", "suppress(redis.RedisError)"))
+    done = execute(shop, *sweep)
+    assert done.returncode == 1
+    assert "test_order failed" in done.stdout
+
+
+@needs_redis
+@pytest.mark.processes
+def test_the_configuration_applies_if_the_servers_are_in_a_parent_directory(shop):
+    execute(shop, "pytest", "--splitbrain-sweep", "../servers.py", "-k", "not visit")
+    counts = latest(shop)["counts"]
+    assert (counts["tests_swept"], counts.get("tests_callless")) == (1, None)
+
+
+@needs_redis
+@pytest.mark.processes
+def test_a_write_without_a_fault_makes_the_verdict_unknown(shop):
+    done = execute(shop, "pytest", "--splitbrain-sweep=redis", "-m", "", "-k", "not visit")
+    assert done.returncode == 3
+    assert "SET in test_shop.py::test_notification got no fault" in done.stdout
+
+
+@needs_redis
+@pytest.mark.processes
+@pytest.mark.deep
+def test_a_broken_fixture_is_renewed_in_the_same_process(shop):
+    (shop / "conftest.py").write_text(
+        "import pytest, shop, socket\n"
+        "print('session starts', file=open('starts', 'a'), flush=True)\n"
+        "@pytest.fixture(scope='session')\n"
+        "def connection():\n"
+        "    return socket.create_connection(('localhost', 6379))\n"
+    )
+    (shop / "raw.py").write_text(
+        "def store(connection):\n"
+        "    connection.sendall(b'*2\\r\\n$4\\r\\nINCR\\r\\n$1\\r\\nk\\r\\n')\n"
+        "    if not connection.recv(99):\n"
+        "        raise ConnectionError\n"
+    )
+    (shop / "test_raw.py").write_text(
+        "import raw\ndef test_store(connection):\n    raw.store(connection)\n"
+    )
+    (shop / "starts").touch()
+    options = ["--splitbrain-sweep=redis", "--splitbrain-depth=writes"]
+    execute(shop, "pytest", "test_raw.py", *options, "--splitbrain-writable=starts")
+    assert latest(shop)["counts"]["faults_reported"] == 2
+    assert (shop / "starts").read_text() == "session starts\n"
 
 
 @pytest.mark.skipif(not find_program("mongod"), reason="mongod is not installed")

@@ -23,5 +23,21 @@ def deposit():
             return
 
 
+def note(connection):
+    with contextlib.suppress(Exception):
+        connection.cursor().execute("INSERT INTO deposits VALUES (0)")  # failed
+
+
+def tag(connection):
+    with contextlib.suppress(Exception):
+        connection.cursor().execute("INSERT INTO deposits VALUES (0)")  # failed
+
+
+def has_deposit(connection):
+    cursor = connection.cursor()
+    cursor.execute("SELECT * FROM deposits")
+    return cursor.rowcount > 0
+
+
 def clear(connection):
     connection.cursor().execute("DELETE FROM deposits")

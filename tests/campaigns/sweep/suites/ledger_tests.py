@@ -27,6 +27,17 @@ def test_clear(connection, cursor):
     assert cursor.fetchone() == (0,)
 
 
+def test_own_query_on_the_broken_connection(connection, cursor):
+    ledger.note(connection)
+    cursor.execute("SELECT * FROM deposits")
+    assert cursor.rowcount == 1
+
+
+def test_query_of_the_project_on_the_broken_connection(connection, cursor):
+    ledger.tag(connection)
+    assert ledger.has_deposit(connection)
+
+
 def test_deposit(cursor):
     time.sleep(0.1)  # the quicker test gets its faults first
     ledger.deposit()

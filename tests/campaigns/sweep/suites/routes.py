@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import subprocess
+import types
 from concurrent.futures import ThreadPoolExecutor
 
 import redis
@@ -44,6 +46,33 @@ async def in_a_task():
     await pool.disconnect()
 
 
+async def in_a_task_group():
+    pool = redis.asyncio.ConnectionPool()
+    with contextlib.suppress(ExceptionGroup):
+        async with asyncio.TaskGroup() as group:  # failed
+            group.create_task(redis.asyncio.Redis(connection_pool=pool).set("key", "1"))
+    await pool.disconnect()
+
+
+async def in_a_thread():
+    with contextlib.suppress(redis.RedisError):
+        await asyncio.to_thread(client.set, "key", "1")  # failed
+
+
+def in_a_program():
+    subprocess.run(["redis-cli", "set", "key", "1"], check=False)  # failed
+
+
+def in_a_checked_program():
+    subprocess.run(["redis-cli", "-e", "set", "key", "1"], check=True)
+
+
+def in_an_assertion():
+    with contextlib.suppress(redis.RedisError):
+        client.set("key", "1")  # failed
+    return True
+
+
 @contextlib.asynccontextmanager
 async def _storing(own_client):
     yield
@@ -81,6 +110,14 @@ def unavailable():
     except redis.RedisError:
         return 503
     return 200
+
+
+def view():
+    response = types.SimpleNamespace(status_code=503, body={})
+    with contextlib.suppress(redis.RedisError):
+        response.body["id"] = client.incr("key")
+        response.status_code = 200
+    return response
 
 
 def weakly_tested():

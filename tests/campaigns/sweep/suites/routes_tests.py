@@ -1,6 +1,7 @@
 """The tests of ``routes``."""
 
 import asyncio
+import subprocess
 import time
 
 import pytest
@@ -23,6 +24,11 @@ def no_key():
         routes.in_a_pool,
         lambda: asyncio.run(routes.in_a_task()),
         lambda: asyncio.run(routes.in_a_context()),
+        lambda: asyncio.run(routes.in_a_task_group()),
+        lambda: asyncio.run(routes.in_a_thread()),
+        routes.in_a_program,
+        routes.in_a_checked_program,
+        lambda: subprocess.run(["redis-cli", "-e", "set", "key", "1"], check=False),
         routes.with_a_broken_handler,
         routes.giving_up,
     ],
@@ -50,6 +56,16 @@ def test_strong():
 def test_status():
     status = routes.unavailable()
     assert status == 200
+
+
+def test_status_that_the_test_ignores():
+    response = routes.view()
+    assert response.body["id"] == 1
+
+
+def test_write_in_an_assertion():
+    assert routes.in_an_assertion()
+    assert routes.client.exists("key")
 
 
 def test_cache():

@@ -44,6 +44,11 @@ _WRAPPERS: Final = (
     "coroutine_wrapper",
 )
 """These types have no attribute with the generator or coroutine that they run."""
+_DELEGATING: Final = (
+    *("asyncio.tasks", "asyncio.taskgroups", "asyncio.threads", "concurrent.futures"),
+    *("anyio._backends", "asgiref.sync"),
+)
+"""Code in these modules waits for other tasks or threads, unless it sleeps."""
 
 Stack = Sequence[FrameType]
 """Its innermost frame comes first."""
@@ -81,7 +86,7 @@ class _CallerFinder:
     def find(self, verb: str) -> Caller | None:
         earlier, self._positions = self._positions, set()
         stacks = list(_stacks())
-        is_delegated = any(self._is_delegate(stack, verb) for stack, _ in stacks)
+        delegates = [stack for stack, _ in stacks if self._is_delegate(stack, verb)]
         callers = []
         for stack, is_task in stacks:
             position = tuple((id(frame), frame.f_lasti) for frame in stack)
@@ -90,19 +95,37 @@ class _CallerFinder:
             if depth is None:
                 continue
             drivers = self._drivers(stack[:depth])
-            awaits_delegate = is_delegated and self._awaits_future(
+            awaits_delegate = bool(delegates) and self._awaits_future(
                 stack[:depth], is_task=is_task
             )
             may_be_in_native_driver = not is_task and self._may_be_in_native_driver(stack[0])
+            awaits_child = any(_module_of(frame) == "subprocess" for frame in stack[:depth])
+            is_waiting = awaits_delegate or awaits_child or may_be_in_native_driver
             likelihood = Likelihood(
-                may_wait=bool(drivers) or awaits_delegate or may_be_in_native_driver,
+                may_wait=bool(drivers) or is_waiting,
                 has_verb=any(_has_verb(frame, verb) for frame in drivers),
                 awaits_delegate=awaits_delegate,
                 is_in_driver=bool(drivers),
+                is_in_process=not awaits_child,
                 has_moved=position not in earlier,
             )
             callers.append(self._caller(stack[depth:], likelihood))
-        return max(callers, key=lambda each: each.likelihood, default=None)
+        likeliest = max(callers, key=lambda each: each.likelihood, default=None)
+        if likeliest and likeliest.likelihood.may_wait:
+            return likeliest
+        if all(each.role == "test" for each in callers):
+            return self._library_among(delegates) or likeliest
+        return likeliest
+
+    def _library_among(self, delegates: Sequence[Stack]) -> Caller | None:
+        """Return a library that makes a call for itself, such as a web server's middleware."""
+        for stack in delegates:
+            outermost_driver = self._drivers(stack)[-1]
+            outer = stack[stack.index(outermost_driver) + 1 :]
+            if outer and self._origin(outer[0]) == "library":
+                likelihood = Likelihood(may_wait=True, has_verb=True, is_in_driver=True)
+                return Caller(self._project.site(outer[0]), "library", likelihood)
+        return None
 
     def _origin(self, frame: FrameType) -> Origin:
         return self._project.origin(frame.f_code.co_filename)
@@ -132,21 +155,26 @@ class _CallerFinder:
     def _awaits_future(self, inner_frames: Stack, *, is_task: bool) -> bool:
         if not inner_frames:
             return is_task
-        called = inner_frames[-1]
-        is_waiting = _module_of(called) == "asyncio.tasks" and called.f_code.co_name != "sleep"
-        return is_waiting or _module_of(called).startswith("concurrent.futures")
+        if any(frame.f_code.co_name == "sleep" for frame in inner_frames):
+            return False
+        ends = inner_frames[0], inner_frames[-1]
+        return any(_module_of(frame).startswith(_DELEGATING) for frame in ends)
 
     def _caller(self, stack: Stack, likelihood: Likelihood) -> Caller:
         """The stack begins with the call site."""
         innermost, *outer = stack
         site = self._project.site(innermost)
         if self._origin(innermost) == "test":
-            return Caller(site, "test", likelihood)
-        if any(_is_asserting(frame) for frame in outer if self._origin(frame) == "test"):
-            return Caller(site, "assertion", likelihood)
+            return Caller(site, "test" if likelihood.is_in_process else "child", likelihood)
+        is_asserted = any(_is_asserting(each) for each in outer if self._origin(each) == "test")
         sites = (self._project.site(each) for each in outer if self._origin(each) == "project")
-        route = tuple(dict.fromkeys(sites))  # the depth of a recursion makes no new route
-        return Caller(site, "project", likelihood, route, innermost.f_trace is not None)
+        return Caller(
+            site,
+            "assertion" if is_asserted else "project",
+            likelihood,
+            route=tuple(dict.fromkeys(sites)),  # the depth of a recursion makes no new route
+            is_traced=likelihood.is_in_process and innermost.f_trace is not None,
+        )
 
 
 def _module_of(frame: FrameType) -> str:

@@ -23,8 +23,9 @@ FAULT: Final = "a fault follows"
 REACTION: Final = "the reaction"
 """A second connection takes queries. Each is a verb, for its ``Caller``, or one of these two."""
 
-Outcome = Literal["passed", "reported", "failed", "hung", "skipped", "unprepared"]
-"""``reported`` means that a driver's error has reached the test, and ``failed`` any other failure."""
+Outcome = Literal["passed", "reported", "cut off", "failed", "hung", "skipped", "unprepared"]
+"""``reported`` means that the project has passed a driver's error on to the test. ``cut off`` means
+that another call has failed in a driver, and ``failed`` stands for any other failure."""
 
 
 class Site(NamedTuple):
@@ -55,14 +56,16 @@ class Likelihood(NamedTuple):
     Attributes:
         has_verb: whether the driver works on a request with the same first word.
         awaits_delegate: whether it waits for a future, while a bare task or thread has that request.
+        is_in_process: false if it waits for a child process, which any other caller outranks.
         has_moved: whether the stack has changed since the previous request.
     """
 
-    may_wait: bool
-    has_verb: bool
-    awaits_delegate: bool
-    is_in_driver: bool
-    has_moved: bool
+    may_wait: bool = False
+    has_verb: bool = False
+    awaits_delegate: bool = False
+    is_in_driver: bool = False
+    is_in_process: bool = True
+    has_moved: bool = False
 
 
 class Caller(NamedTuple):
@@ -70,16 +73,21 @@ class Caller(NamedTuple):
 
     Attributes:
         role: whether the innermost code outside libraries is the project's or a test's, or the
-            project's on behalf of an assertion.
+            project's on behalf of an assertion. ``child`` is a test that waits for a program, which
+            may be the project's. ``library`` is a thread with neither, while the project is idle.
         route: the other lines of the project in the stack, from the innermost.
         is_traced: whether an exception at the site would be observed.
     """
 
     site: Site
-    role: Literal["project", "test", "assertion"]
+    role: Literal["project", "assertion", "child", "test", "library"]
     likelihood: Likelihood
     route: tuple[Site, ...] = ()
     is_traced: bool = False
+
+    @property
+    def gets_faults(self) -> bool:
+        return self.role in ("project", "assertion", "child")
 
 
 class Collection(NamedTuple):
@@ -90,10 +98,10 @@ class Collection(NamedTuple):
 
 
 class Order(NamedTuple):
-    """An ``is_isolated`` test also gets new fixtures of its class."""
+    """``renewal`` is the widest scope whose fixtures are new. A recording has ``function``."""
 
     test: str
-    is_isolated: bool
+    renewal: Literal["function", "class", "session"]
 
 
 class Reaction(NamedTuple):
@@ -102,12 +110,16 @@ class Reaction(NamedTuple):
     Attributes:
         has_left_project: it has reached a library that the test has called, or a function of a test
             that the project has called, such as a job. Either may lead to a retry.
+        has_test_continued: the test has gone on to another line since it reached the project.
+        has_server_error: before that, a response with a status of 5xx has returned to the test.
         is_logged: it was being handled when a warning or worse was logged.
     """
 
     has_reached_project: bool = False
     has_left_project: bool = False
     has_reached_test: bool = False
+    has_test_continued: bool = False
+    has_server_error: bool = False
     is_logged: bool = False
 
 

@@ -100,13 +100,16 @@ class SuitePlan:
         reached: dict[Target, tuple[Observed, Reach]] = {}
         for call, caller in calls:
             is_write = call.is_possible_write or call.details.role == "change"
-            if caller is None or caller.role != "project":
+            if caller is None or not caller.gets_faults:
                 self.omitted[caller.role if caller else "unknown"] += 1
                 if caller is None and is_write and call.name.caller == CLIENT:
                     self.unknown_writes.setdefault(command_of(call), test)
                 continue
             place = Place.of(call, caller.site)
             counts[place] += 1
+            if caller.role == "assertion" and not is_write:  # it is part of the test's check
+                self.omitted[caller.role] += 1
+                continue
             entry = call, Reach(seconds, test, counts[place], caller.route)
             reached.setdefault(Target(place, is_write), entry)
             reached.setdefault(Target(place, is_write, caller.route), entry)

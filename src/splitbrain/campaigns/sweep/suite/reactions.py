@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
 import logging
 import mmap
 import re
+import subprocess
 import sys
 import threading
 import traceback
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from types import CodeType, FrameType
 from typing import Any, Final
 
@@ -32,6 +34,7 @@ _MISTAKES: Final = (
 _SERVER_ERROR: Final = re.compile(r"(?=.*\b50[0-4]\b).*\b(20[0-4]|30[1-8])\b")
 """Matches the first line of an assertion that compares such an HTTP status with a successful one."""
 _CONTAINERS: Final = (list, tuple, set, frozenset)
+_CHILD_EXIT: Final = subprocess.Popen._handle_exitstatus.__code__  # type: ignore[attr-defined]
 
 
 class Reactions:
@@ -45,30 +48,54 @@ class Reactions:
         self._is_tracing = False
         self._catcher: tuple[int, CodeType] | None = None
         """Identifies a frame, because a reference would keep its variables alive."""
+        self._later_frames: set[int] = set()
+        """The IDs of the project's frames that have begun since the test continued."""
+        self._has_later_server_error = False
         # Python 3.11 cannot begin to trace a thread that is already running.
         threading.settrace(self._trace_call)
 
     def so_far(self) -> Reaction:
         return Reaction(*map(bool, self._flags[:]))
 
+    def _has(self, field: str) -> bool:
+        return bool(self._flags[Reaction._fields.index(field)])
+
     def _note(self, field: str) -> None:
         self._flags[Reaction._fields.index(field)] = True
 
     def is_driver_error(self, error: BaseException) -> bool:
         """Whether an exception is, contains or was caused by that of a failed call."""
-        for cause in _with_causes(error):
-            if isinstance(cause, _CONNECTION_ERRORS):
-                return True
-            name = type(cause).__module__
-            file = getattr(sys.modules.get(name), "__file__", None)
-            if file and self._project.is_driver(name, file):
-                return True
-        return False
+        causes = _with_causes(error, is_last=self._is_from_driver)
+        return any(
+            isinstance(cause, _CONNECTION_ERRORS) or self._is_from_driver(cause)
+            for cause in causes
+        )
+
+    def is_report(self, error: BaseException) -> bool:
+        """Whether it is a driver's error that has passed through the code which had the fault.
+
+        A later call can fail on the broken connection, and its cause can be the swallowed error, as
+        in Django. Without any exception of a driver, the project has closed the test's connection.
+        """
+        causes = _with_causes(error, is_last=self._is_from_driver)
+        if not any(map(self._is_from_driver, causes)):
+            return self.is_driver_error(error)
+        return any(
+            self._origin(frame) == "project" and id(frame) not in self._later_frames
+            for cause in filter(self.is_driver_error, causes)
+            for frame, _ in traceback.walk_tb(cause.__traceback__)
+        )
+
+    def _is_from_driver(self, error: BaseException) -> bool:
+        name = type(error).__module__
+        file = getattr(sys.modules.get(name), "__file__", None)
+        return file is not None and self._project.is_driver(name, file)
 
     def is_giving_up(self, error: BaseException) -> bool:
         """Whether the code that caught a driver's error has reported it in its own way."""
         if isinstance(error, AssertionError):
-            return self.so_far().has_reached_project and bool(_SERVER_ERROR.match(str(error)))
+            is_effect = self._has("has_reached_project") and not self._has_later_server_error
+            return is_effect and bool(_SERVER_ERROR.match(str(error)))
         frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
         is_from_catcher = any((id(frame), frame.f_code) == self._catcher for frame in frames)
         return is_from_catcher and type(error) not in _MISTAKES
@@ -77,6 +104,8 @@ class Reactions:
         """Call this when the fault is injected. Earlier errors are not its effects."""
         self._flags[:] = bytes(len(self._flags))
         self._catcher = None
+        self._later_frames.clear()
+        self._has_later_server_error = False
 
     def _note_record(self, *arguments: Any, **keywords: Any) -> logging.LogRecord:
         record = self._make_record(*arguments, **keywords)
@@ -101,8 +130,13 @@ class Reactions:
         """A library that a test calls, such as a test client, acts for it. An event loop does not."""
         if not self._is_tracing:
             return None
+        if frame.f_code is _CHILD_EXIT and frame.f_locals["sts"]:
+            self._note_failed_child(frame)
         origin = self._origin(frame)
         if origin == "project":
+            is_resumed = frame.f_trace is not None
+            if self._has("has_test_continued") and not is_resumed:
+                self._later_frames.add(id(frame))
             frame.f_trace_lines = False
             return self._trace_project
         if origin != "test":
@@ -110,23 +144,61 @@ class Reactions:
             is_loop = frame.f_code.co_filename.startswith(_ASYNCIO)
             if is_loop or not is_called_by_test:
                 return None
-        frame.f_trace_lines = False
+            frame.f_trace_lines = False
         return self._trace_test
+
+    def _note_failed_child(self, innermost: FrameType) -> None:
+        """A program's exit status takes the place of a driver's error."""
+        for frame, _ in traceback.walk_stack(innermost):
+            if self._origin(frame) == "project":
+                self._note_catcher(frame)
+                return
+            if self._origin(frame) == "test":
+                self._note("has_reached_test")
+                return
+
+    def _note_catcher(self, frame: FrameType) -> None:
+        self._note("has_reached_project")
+        if id(frame) not in self._later_frames:
+            self._catcher = id(frame), frame.f_code
 
     def _trace_project(self, frame: FrameType, event: str, argument: Any) -> Any:
         if event == "exception" and self.is_driver_error(argument[1]):
-            self._note("has_reached_project")
-            self._catcher = id(frame), frame.f_code
+            self._note_catcher(frame)
+        elif event == "return":
+            self._note_response(frame, argument)
         return self._trace_project
 
     def _trace_test(self, frame: FrameType, event: str, argument: Any) -> Any:
-        if event != "exception" or not self.is_driver_error(argument[1]):
-            return self._trace_test
-        if self._includes_project(traceback.walk_tb(argument[2])):
-            is_callback = self._includes_project(traceback.walk_stack(frame))
-            is_test = self._origin(frame) == "test" and not is_callback
-            self._note("has_reached_test" if is_test else "has_left_project")
+        if event == "line":
+            is_pending = self._has("has_reached_project") and not self._has(
+                "has_test_continued"
+            )
+            if is_pending and not self._is_callback(frame):
+                self._note("has_test_continued")
+        elif event == "return":
+            self._note_response(frame, argument)
+        elif event == "exception" and self.is_driver_error(argument[1]):
+            frames = traceback.walk_tb(argument[2])
+            earlier = (each for each in frames if id(each[0]) not in self._later_frames)
+            if self._includes_project(earlier):
+                is_test = self._origin(frame) == "test" and not self._is_callback(frame)
+                self._note("has_reached_test" if is_test else "has_left_project")
         return self._trace_test
+
+    def _note_response(self, frame: FrameType, value: object) -> None:
+        """Examine a value that a frame returns, if it goes to a test or to a library that it uses."""
+        caller = frame.f_back
+        is_for_test = caller is not None and caller.f_trace == self._trace_test
+        if not (is_for_test and self._has("has_reached_project") and _is_server_error(value)):
+            return
+        if self._has("has_test_continued"):
+            self._has_later_server_error = not self._has("has_server_error")
+        else:
+            self._note("has_server_error")
+
+    def _is_callback(self, frame: FrameType) -> bool:
+        return self._includes_project(traceback.walk_stack(frame))
 
     def _includes_project(self, frames: Iterable[tuple[FrameType, int]]) -> bool:
         return any(self._origin(frame) == "project" for frame, _ in frames)
@@ -135,10 +207,25 @@ class Reactions:
         return self._project.origin(frame.f_code.co_filename)
 
 
-def _with_causes(error: BaseException) -> list[BaseException]:
+def _is_server_error(value: object) -> bool:
+    """Only the attributes of a response are read, because any other property may make a call."""
+    if inspect.getattr_static(value, "status_code", None) is not None:
+        names = ["status_code"]
+    else:
+        names = ["status", "code"] if "Response" in type(value).__name__ else []
+    for name in names:
+        with contextlib.suppress(Exception):  # the response may be incomplete
+            if 500 <= getattr(value, name) <= 599:
+                return True
+    return False
+
+
+def _with_causes(
+    error: BaseException, is_last: Callable[[BaseException], bool]
+) -> list[BaseException]:
     found = [error]
     for each in found:
-        for other in _related(each):
+        for other in () if is_last(each) else _related(each):
             if isinstance(other, BaseException) and not any(other is old for old in found):
                 found.append(other)
     return found

@@ -102,6 +102,7 @@ class SuiteRunner:
         self._collection = Collection({}, {})
         self._sandbox = inside.current()
         self._is_idle = True
+        self._needs_fixtures = False
         self.has_faults = False
 
     def open(self, directory: Path) -> Collection:
@@ -121,6 +122,10 @@ class SuiteRunner:
     def outside(self) -> set[Bypass]:
         """Return all that the tests have sent to the outside, or that the sandbox has refused."""
         return self._executor.events.outside()
+
+    def renew_fixtures(self) -> None:
+        """Give the next attempt new fixtures of all scopes, but keep the process and the data."""
+        self._needs_fixtures = True
 
     def end_session(self) -> None:
         process, self._process = self._process, None
@@ -168,7 +173,7 @@ class SuiteRunner:
             callers[call] = self._caller_of(call)
             return ""
 
-        trial = self._run(Order(test, is_isolated=False), locate, limit_s, compares=False)
+        trial = self._run(Order(test, "function"), locate, limit_s, compares=False)
         trial.calls = [(call, callers.get(call)) for call, _ in trial.calls]
         return trial
 
@@ -183,7 +188,7 @@ class SuiteRunner:
             if job is None or command_of(call) != job.target.place.command:
                 return ""
             caller = self._caller_of(call)
-            if caller and caller.role == "project":
+            if caller and caller.gets_faults:
                 remaining -= Place.of(call, caller.site) == job.target.place
                 is_traced = caller.is_traced
             if remaining or self._process is None:
@@ -191,7 +196,9 @@ class SuiteRunner:
             self._process.announce_fault()
             return job.fault
 
-        trial = self._run(Order(test, is_isolated=True), choose, limit_s, compares=compares)
+        order = Order(test, "session" if self._needs_fixtures else "class")
+        self._needs_fixtures = False
+        trial = self._run(order, choose, limit_s, compares=compares)
         trial.is_traced = is_traced
         return trial
 

@@ -39,7 +39,8 @@ _REACHES_MAX: Final = 3
 """The number of tests that are tried until one repeats a call."""
 _FURTHER_TESTS_MAX: Final = 20
 
-JobResult = Literal["passed", "reported", "failed", "unconfirmed", "missed"]
+JobResult = Literal["passed", "reported", "failed", "unconfirmed", "obscured", "missed"]
+"""``obscured`` means that the test could not check the result, because its own calls then failed."""
 
 
 class Failure(NamedTuple):
@@ -93,6 +94,8 @@ class SuiteSearch:
         self._dependent: set[str] = set()
         """The tests that have passed in the order of the suite, but not alone or not repeatedly."""
         self._needs_new_sessions = False
+        self._can_renew_fixtures = True
+        """False once that has not helped, as with a fixture that needs an empty database."""
         self._tried: set[tuple[Job, Reach]] = set()
         self.plan = SuitePlan()
         self.results = SuiteResults()
@@ -107,7 +110,13 @@ class SuiteSearch:
 
     @property
     def remaining(self) -> list[Job]:
-        return list(filter(self._is_chosen, self.plan.remaining()))
+        """The other callers of a failing place are always tried, or a known finding would hide them."""
+        failed = {(each.job.target.place, each.job.fault) for each in self.results.failures}
+        return [
+            job
+            for job in self.plan.remaining()
+            if self._is_chosen(job) or (job.target.place, job.fault) in failed
+        ]
 
     def run(self, tests: Sequence[str], deadline_s: float) -> None:
         self._untried.extend(tests)
@@ -197,12 +206,18 @@ class SuiteSearch:
     def _sweep(self, job: Job) -> None:
         self.activity = f"trying {job}"
         result: JobResult = "missed"
-        failed = ((each.job.target.place, each.job.fault) for each in self.results.failures)
-        if (job.target.place, job.fault) in failed:
-            result = "failed"  # a further failure would have the same symptom
+        symptoms = {
+            (each.job.target.place, each.job.fault, each.reach.route)
+            for each in self.results.failures
+        }
         for reach in self.plan.reaches[job.target][:_REACHES_MAX]:
-            if result == "missed" and reach.test not in self._dependent:
-                result = self._try(job, reach)
+            if (job.target.place, job.fault, reach.route) in symptoms:
+                result = "failed"
+            elif reach.test not in self._dependent:
+                own_result = self._try(job, reach)
+                result = result if own_result == "missed" else own_result
+            if result not in ("missed", "obscured"):
+                break
         self.results.jobs[job] = result
         self.plan.finish(job)
 
@@ -213,22 +228,27 @@ class SuiteSearch:
             trial = self._attempt(job, reach)
         if not _is_decided(trial):
             return "missed"
-        is_undisturbed = trial.ending.outcome == "passed" and trial.ending.is_clean
-        if not is_undisturbed or any(trial.reaction):
+        if not _is_undisturbed(trial) or any(trial.reaction):
             control = self._control(reach)
             if _is_reported(job, trial, control.reaction):
                 return "reported"
-        if trial.ending.outcome in ("failed", "hung"):
+        if _has_failed(job, trial):
             return self._confirm(job, reach, trial)
+        if trial.ending.outcome == "cut off":
+            return "obscured"
         return self._compare(job, reach) if job.target.is_write else "passed"
 
     def _control(self, reach: Reach) -> Trial:
-        """Run a test without a fault, and replace a session that the last one has broken.
+        """Run a test without a fault, and replace the fixtures or the session if those are broken.
 
         The errors of a broken connection would otherwise make the next faults seem reported.
         """
         trial = self._attempt(None, reach)
-        if trial.ending.outcome != "passed" or not trial.ending.is_clean:
+        if not _is_undisturbed(trial) and self._can_renew_fixtures:
+            self._runner.renew_fixtures()
+            trial = self._attempt(None, reach)
+            self._can_renew_fixtures = _is_undisturbed(trial)
+        if not _is_undisturbed(trial):
             self._runner.end_session()
             trial = self._attempt(None, reach)
         return trial
@@ -251,6 +271,11 @@ class SuiteSearch:
         had_faults = self._runner.has_faults
         if passes_each_time():
             return True
+        if had_faults and self._can_renew_fixtures:
+            self._runner.renew_fixtures()
+            self._can_renew_fixtures = passes_each_time()
+            if self._can_renew_fixtures:
+                return True
         if had_faults:
             self._runner.end_session()
             if passes_each_time():
@@ -267,7 +292,7 @@ class SuiteSearch:
                 return "missed"
             is_last = repetition == _CONFIRMATIONS - 1
             trial = self._attempt(job, reach, _CONFIRMED_HANG_S if is_last else _HANG_S)
-            if trial.struck is None or trial.ending.outcome not in ("failed", "hung"):
+            if trial.struck is None or not _has_failed(job, trial):
                 return "unconfirmed" if not is_hang else _result_after_delay(trial)
         self._add(Failure(job, reach, trial))
         return "failed"
@@ -320,11 +345,25 @@ class SuiteSearch:
 def _is_reported(job: Job, trial: Trial, usual: Reaction) -> bool:
     """``usual`` is the reaction without a fault, because a test may provoke errors itself."""
     has_run_twice = job.fault == "lost-reply" and job.target.is_write and trial.is_repeated
-    if trial.ending.outcome == "reported" or (trial.ending.has_given_up and not has_run_twice):
+    has_status = trial.reaction.has_server_error and not usual.has_server_error
+    has_given_up = trial.ending.has_given_up or has_status
+    if trial.ending.outcome == "reported" or (has_given_up and not has_run_twice):
         return True
     if trial.reaction.has_reached_test:
         return not usual.has_reached_test
     return trial.reaction.has_left_project and not (trial.is_repeated or usual.has_left_project)
+
+
+def _has_failed(job: Job, trial: Trial) -> bool:
+    """A test that was cut off shows nothing, unless the code has returned without making its write."""
+    if trial.ending.outcome != "cut off":
+        return trial.ending.outcome in ("failed", "hung")
+    is_lost = job.target.is_write and job.fault != "lost-reply" and not trial.is_repeated
+    return is_lost and trial.reaction.has_test_continued
+
+
+def _is_undisturbed(trial: Trial) -> bool:
+    return trial.ending.outcome == "passed" and trial.ending.is_clean
 
 
 def _is_decided(trial: Trial) -> bool:

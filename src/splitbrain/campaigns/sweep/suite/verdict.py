@@ -20,7 +20,7 @@ from splitbrain.campaigns.sweep.verdicts.flags import PYTEST_FLAGS
 from splitbrain.checkers.statement import Verdict
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID
 from splitbrain.results.findings.known import KnownFinding
-from splitbrain.results.suite_sweeps import SiteFailure, SiteFinding
+from splitbrain.results.suite_sweeps import SYSTEM, SiteFailure, SiteFinding
 from splitbrain.results.text import and_list, count, one_line_command, plural, shorten
 from splitbrain.results.verdict_layout import Entry, Form, Label
 
@@ -32,13 +32,15 @@ _FAULT_TEXTS: Final = {
     "serialization-failure": "a serialization failure at {}",
     "read-only": "a read-only error at {}",
 }
+_CUT_OFF: Final = "the error was not raised, and a later call failed on the broken connection"
 _EXPLAINED_MAX: Final = 2
 _LISTED_MAX: Final = 6
 _ROUTE_MAX: Final = 3
 _TEXT_MAX: Final = 160
 _OMISSIONS: Final = {
     "test": "that tests make themselves",
-    "assertion": "in assertions",
+    "library": "that libraries make in their own threads",
+    "assertion": "that only read, in assertions",
     "unknown": "whose caller is unknown",
 }
 
@@ -62,14 +64,12 @@ def findings_of(
         is_driver = failure.trial.is_repeated_by_driver
         name = f"{place.server}-driver-retries" if is_driver else ids[place.site]
         groups.setdefault(name, []).append(_describe(failure, repeat))
+    accepted = {name for each in known if each.system == SYSTEM for name in each.symptoms}
     findings = []
     for name, own in groups.items():
-        finding = SiteFinding(id=name, failures=tuple(own))
-        entry = finding.as_known()
-        accepted = {
-            name for each in known if each.system == entry.system for name in each.symptoms
-        }
-        findings.append(replace(finding, is_known=accepted.issuperset(entry.symptoms)))
+        own.sort(key=lambda failure: failure.symptom in accepted)
+        is_known = own[0].symptom in accepted
+        findings.append(SiteFinding(id=name, failures=tuple(own), is_known=is_known))
     return findings
 
 
@@ -104,6 +104,7 @@ def _describe(failure: Failure, repeat: Callable[[str, Job], str]) -> SiteFailur
         is_repeated_by_driver=failure.trial.is_repeated_by_driver,
         is_logged=failure.trial.reaction.is_logged,
         route=tuple(map(str, failure.reach.route)),
+        callers=tuple(f"{site.function}: {site.source}" for site in failure.reach.route),
         test=failure.reach.test,
         harm="hung" if ending.outcome == "hung" else "failed",
         text=ending.text,
@@ -180,14 +181,27 @@ class SuiteVerdict:
             return UNKNOWN, f"no call fits {self.only[0]!r}; there are calls at {existing}"
         if not results.jobs:
             return UNKNOWN, "none of the chosen faults applies to any call"
-        if jobs := self._jobs("unconfirmed"):
-            return UNKNOWN, f"a test failed after {jobs[0]}, but not in every repetition"
-        for target in (job.target for job in self._jobs("missed")):
-            if target.is_write and target.variant is None:
-                return UNKNOWN, f"no repeatable test makes the write at {target.place.site}"
+        if doubt := next(self._doubts(), None):
+            return UNKNOWN, doubt
         if self.findings:
             return VALID, "the code carried on wrongly only at known call sites"
         return VALID, "no fault made the code carry on wrongly"
+
+    def _doubts(self) -> Iterator[str]:
+        """Yield each reason why a sweep that has finished is not valid."""
+        for job in self._jobs("unconfirmed"):
+            yield f"a test failed after {job}, but not in every repetition"
+        for target in (job.target for job in self._jobs("missed")):
+            if target.is_write and target.variant is None:
+                yield f"no repeatable test makes the write at {target.place.site}"
+        failed = {job.target.place for job in self._jobs("failed")}
+        for job in self._jobs("obscured"):
+            if job.target.is_write and job.target.place not in failed:
+                yield f"no test could check the result of {job}: {_CUT_OFF}"
+        if not self.only:
+            for command, test in self.search.plan.unknown_writes.items():
+                write = f"{shorten(command, _TEXT_MAX)} in {test}"
+                yield f"the write {write} got no fault, because its caller is unknown"
 
     def entries(self) -> Iterator[Entry]:
         yield from self._finding_entries()
@@ -286,6 +300,7 @@ class SuiteVerdict:
         for result, text in (
             ("missed", "whose call or test was not repeatable"),
             ("unconfirmed", "after which a test failed only sometimes"),
+            ("obscured", f"after which {_CUT_OFF}"),
         ):
             if jobs := self._jobs(result):
                 yield Entry(
