@@ -7,64 +7,52 @@ from pathlib import Path
 import pytest
 
 from splitbrain.campaigns.sweep.replay import repetition_of
-from splitbrain.campaigns.verify import attempts
-from splitbrain.results.findings.damage import Damage
-from splitbrain.results.sweeps import (
-    AttemptRecord,
-    PlannedFault,
-    SweepRecord,
-    SweptCall,
-    write_sweep,
-)
+from splitbrain.results.sweeps import SweepRecord, write_sweep
+from tests.campaigns.sweep.test_action_files import IN_PLACE, RENAMING, sweep
 
-COMMAND = "pytest test_shop.py::test_once"
-AT = "after-request(web->bank POST /charges => data)"
-
-
-def attempt(occurrence, **fields):
-    faults = (PlannedFault(fault="lost-reply", at=f"{AT}#{occurrence}"),)
-    return AttemptRecord(purpose="sweep", faults=faults, **fields)
+RESTORING = f"""
+if [ -e "$1.bak" ]; then cat "$1.bak" > "$1"; else cat "$1" > "$1.bak"; fi
+{IN_PLACE} && rm "$1.bak"
+"""
+"""It survives the original kill, but another one leaves an empty backup."""
+REPAIRING = f"""
+[ -s "$1" ] || {{ echo repairing > "$1"; echo pears > "$1"; }}
+{IN_PLACE}
+"""
+"""Only its calls after the original kill are new, so it takes a second kill to lose the data."""
 
 
-def store_sweep(directory, *, calls, occurrence, fails, order=""):
-    """Write the record of a sweep that has made one attempt."""
-    call = {"caller": "web", "callee": "bank", "shape": "POST /charges", "outcome": "data"}
-    numbers = range(1, calls + 1)
-    result = "failed" if fails else "passed"
-    record = SweepRecord(
-        name="test_once",
-        verdict="invalid" if fails else "valid",
-        calls=tuple(SweptCall(**call, occurrence=it, protocol="http") for it in numbers),
-        attempts=(attempt(occurrence, number=1, result=result, order=order),),
-        remaining=tuple(map(attempt, numbers)),
-        failure=1 if fails else None,
-        command=COMMAND,
-        repeat_command=f"{COMMAND} '--splitbrain-attempt=lost-reply at {AT}#{occurrence}'",
-        working_directory=str(Path.cwd()),
-    )
-    (directory / "runs/1").mkdir(parents=True, exist_ok=True)
-    write_sweep(directory, record)
-    return directory
-
-
+@pytest.mark.processes
 @pytest.mark.parametrize(
-    ("calls", "buggy_call", "order", "verdict"),
-    [(1, 0, "", "gone"), (2, 2, "", "present"), (2, 0, "", "gone"), (2, 0, "AB", "unknown")],
+    ("fix", "verdict"),
+    [
+        pytest.param(RESTORING, "present", id="moved"),
+        pytest.param(REPAIRING, "present", id="moved-to-recovery"),
+        pytest.param(RENAMING, "gone", id="fixed"),
+    ],
 )
-def test_one_attempt_does_not_decide_after_the_calls_have_changed(
-    invoke, monkeypatch, calls, buggy_call, order, verdict
-):
-    def run_attempt(repetition, store):
-        number = int(repetition.words[-1].rpartition("#")[2])
-        fails = number == buggy_call
-        return store_sweep(store / "new", calls=calls, occurrence=number, fails=fails)
+def test_changed_calls_are_swept_before_a_finding_is_gone(tool, fix, verdict):
+    check = ("--check", "grep pears {data}/list.txt")
+    done = sweep(tool, IN_PLACE, *check, "--nemesis=kill", "--depth=full", "--no-startup")
+    assert done.returncode == 1, done
+    (tool.directory / "tidy.sh").write_text(fix)
+    done = tool.call("verify", "store/latest", "--confidence=0.5", "--json")
+    output = json.loads(done.stdout)
+    assert (output["verdict"], output["build"]["failed"]) == (verdict, 0), output
+    assert output["sweep"]["failed" if verdict == "present" else "passed"] == 1
+    assert "--no-startup" in output["sweep_command"]
 
-    monkeypatch.setattr(attempts, "run_quietly", run_attempt)
-    monkeypatch.setattr(attempts, "_damage_of", lambda _: Damage(("failed-check: once",)))
-    sweep = store_sweep(Path("store/old"), calls=1, occurrence=1, fails=True, order=order)
-    output = json.loads(invoke("verify", sweep, "--json").stdout)
-    assert output["verdict"] == verdict
-    assert output["sweep_command"] == (COMMAND if calls == 2 else None)
+
+@pytest.mark.processes
+def test_a_finding_is_not_gone_if_the_sweep_of_its_changed_calls_is_unknown(tool):
+    check = tool.directory / "check.sh"
+    check.write_text('grep pears "$1"')
+    sweep(tool, IN_PLACE, "--check", "sh check.sh {data}/list.txt", "--nemesis=kill")
+    (tool.directory / "tidy.sh").write_text(RESTORING)
+    check.write_text('grep pears "$1" || exit 127')
+    done = tool.call("verify", "store/latest", "--confidence=0.5")
+    assert done.returncode == 3, done
+    assert "a run of the whole sweep had no verdict" in done.stdout
 
 
 def test_a_sweep_that_was_copied_with_its_project_runs_in_the_copy(tmp_path, monkeypatch):
@@ -72,7 +60,14 @@ def test_a_sweep_that_was_copied_with_its_project_runs_in_the_copy(tmp_path, mon
     project.mkdir()
     monkeypatch.chdir(project)
     Path("test_shop.py").touch()
-    store_sweep(project / "store/sweep/1", calls=1, occurrence=1, fails=True)
+    record = SweepRecord(
+        name="test_once",
+        failure=1,
+        repeat_command="pytest test_shop.py::test_once --splitbrain-attempt=none",
+        working_directory=str(project),
+    )
+    (project / "store/sweep/1").mkdir(parents=True)
+    write_sweep(project / "store/sweep/1", record)
     shutil.copytree(project, tmp_path / "copy")
     shutil.copytree(project / "store", tmp_path / "only-results/store")
     for name, expected in (

@@ -39,7 +39,7 @@ _COUNT = click.IntRange(min=1)
 _COMPOSE_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 _STANDALONE_RECOVERY_S = 0.1
 _NOT_REPEATED = (
-    *("attempt", "as_json", "verbose", "junit", "minutes", "preload", "startup"),
+    *("attempt", "as_json", "verbose", "junit", "minutes", "preload"),
     *("depth", "jobs", "dry_run", "snapshot"),
     *("controls", "compare", "double", "show_values"),
 )
@@ -603,9 +603,10 @@ def _repeat_command(ctx: click.Context, texts: Sequence[str]) -> str:
             given = ctx.params[name]
             values = given if isinstance(given, tuple) else [given]
             for value in values:
-                words += (
-                    [parameter.opts[0]] if value is True else [parameter.opts[0], str(value)]
-                )
+                if isinstance(value, bool):
+                    words.append((parameter.opts if value else parameter.secondary_opts)[0])
+                else:
+                    words += [parameter.opts[0], str(value)]
     for text in texts:
         words += ["--attempt", text]
     return shlex.join(words)

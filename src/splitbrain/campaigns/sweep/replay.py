@@ -23,7 +23,7 @@ from splitbrain.env.signals import take_signals
 from splitbrain.errors import CannotError, MalformedFile, RequestError
 from splitbrain.masking import UnsetVariable, command_words, restore
 from splitbrain.results.stored_sweeps import is_sweep, read_sweep, steps_of, sweep_of
-from splitbrain.results.sweeps import SWEEP_FILE, SweepRecord
+from splitbrain.results.sweeps import SWEEP_FILE, Depth, SweepRecord
 from splitbrain.results.text import visible
 from splitbrain.substrates.user_namespace import exit_with_parent
 
@@ -60,7 +60,7 @@ def launcher_of(arguments: Sequence[str]) -> list[str]:
 
 @dataclass(frozen=True)
 class Repetition:
-    """A command that makes one attempt.
+    """A command that makes one attempt, or a whole sweep.
 
     Attributes:
         words: its arguments, starting with ``pytest`` or ``splitbrain``.
@@ -81,8 +81,11 @@ class Repetition:
             [*launcher_of(self.words), *self.words[1:]] if self.is_pytest else list(self.words)
         )
 
-    def of_attempt(self, steps: Sequence[str]) -> Repetition:
-        return Repetition(tuple(_with_attempt(self.words, _restored(steps))), self.directory)
+    def of_sweep(self, depth: Depth, minutes: float) -> Repetition:
+        """Return the command that makes all attempts instead."""
+        prefix = "--splitbrain-" if self.is_pytest else "--"
+        flags = (f"{prefix}depth={depth}", f"{prefix}minutes={minutes:f}")
+        return Repetition((*_with_attempt(self.words, ()), *flags), self.directory)
 
 
 def repetition_of(path: Path) -> Repetition:

@@ -1,16 +1,20 @@
-"""Repeats the failed attempt of a sweep, by running the sweep's command again."""
+"""Repeats the failed attempt of a sweep, or all of its attempts, by running its command again."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
+from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from splitbrain.campaigns.sweep.replay import Repetition, repetition_of, run_quietly
 from splitbrain.campaigns.verify.trials import Trial
 from splitbrain.checkers.runs.attempts import FAILED_CHECK, PROGRAM_DOWN, name_of
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
-from splitbrain.env.removal import remove_directory
 from splitbrain.errors import CannotError, RequestError
+from splitbrain.results.attempt_calls import calls_of
+from splitbrain.results.baselines import UNREADABLE
 from splitbrain.results.findings.confidence import Counts
 from splitbrain.results.findings.damage import Damage
 from splitbrain.results.findings.identity import Identity
@@ -25,6 +29,13 @@ from splitbrain.results.stored_sweeps import (
 from splitbrain.results.sweeps import AttemptRecord, SweepRecord, attempt_directory
 
 
+class _Calls(NamedTuple):
+    """The calls of a sweep's first recording, and those of one of its attempts."""
+
+    usual: list[tuple[str, ...]]
+    with_fault: list[tuple[str, ...]]
+
+
 class AttemptBuild:
     """The application as it is now, in the directory where the sweep ran.
 
@@ -32,10 +43,9 @@ class AttemptBuild:
         directory: the failed attempt.
         identity: the name of the check that failed in it, or of the program that stayed down.
         rate: how often the sweep's confirmations failed.
-        sweep_command: the command for the whole sweep.
-        has_one_fault: whether the attempt has neither a second fault nor an order of requests.
-        has_other_calls: whether a repetition has found other calls than the sweep did. The number of
-            an occurrence may then refer to another call.
+        record: the sweep that has found the failure.
+        has_other_calls: whether a repetition has made other calls than the sweep did, with the
+            fault or without it. The bug may then have moved to a call that the attempt does not strike.
 
     Raises:
         RequestError: ``path`` is neither a failed attempt nor a sweep that has one.
@@ -46,7 +56,7 @@ class AttemptBuild:
         self._store = store
         sweep = path if is_sweep(path) else sweep_of(path)
         assert sweep is not None
-        record = read_sweep(sweep)
+        self.record = record = read_sweep(sweep)
         number = str(record.failure) if sweep == path else path.resolve().name
         if sweep == path and record.failure is None:
             number = record.leads[0].run.removeprefix("runs/")
@@ -56,9 +66,8 @@ class AttemptBuild:
                 f"{path}: no check has failed, so there is no finding to verify. For a lead, first "
                 "add a check that rejects its state, and run the sweep again"
             )
-        self._steps, self._calls = steps_of(attempt), _calls_of(record)
-        self.sweep_command = record.command
-        self.has_one_fault = len(attempt.faults) == 1 and not attempt.order
+        self._steps = steps_of(attempt)
+        self._calls = _compared_calls(sweep, attempt)
         self.has_other_calls = False
         self.directory = attempt_directory(sweep, attempt.number)
         self.identity = Identity.of(_damage_of(self.directory))
@@ -71,48 +80,50 @@ class AttemptBuild:
         self.rate = Counts(results.count("failed"), len(results))
 
     def repeat(self, identity: Identity) -> Trial:
-        """If the calls have changed, a pass requires one at each occurrence of the fault's call."""
-        trial = self._attempt(self.repetition, self._steps)
-        record = read_sweep(trial.directory)
-        if trial.result.verdict != VALID or self._steps == ("none",):
+        sweep, record = self._run(self.repetition)
+        attempts = _with_steps(record.attempts, self._steps)
+        trial = self._trial(sweep, record, attempts)
+        if not attempts or self._steps == ("none",):
             return trial
-        if _calls_of(record) == self._calls:
-            return trial
-        self.has_other_calls = True
-        for steps in self._other_occurrences(record):
-            remove_directory(trial.directory, ignore_errors=True)
-            trial = self._attempt(self.repetition.of_attempt(steps), steps)
-            if trial.result.verdict != VALID:
-                break
+        calls = _compared_calls(sweep, attempts[-1])
+        if trial.result.verdict == VALID:
+            self.has_other_calls |= calls != self._calls
+        elif all(attempt.result == "missed" for attempt in attempts):
+            self.has_other_calls = True
+            has_target = any(fault.calls for fault in attempts[-1].faults[:1])
+            return replace(
+                trial, is_obsolete=calls.usual != self._calls.usual and not has_target
+            )
         return trial
 
-    def _other_occurrences(self, record: SweepRecord) -> list[tuple[str, ...]]:
-        """Return the planned attempts that differ from this one only in the occurrence."""
-        if not self.has_one_fault:
-            return []
-        planned = dict.fromkeys(map(steps_of, record.remaining))
-        return [
-            steps
-            for steps in planned
-            if steps != self._steps and _unnumbered(steps) == _unnumbered(self._steps)
-        ]
+    def sweep(self, minutes: float) -> Trial:
+        """Run the whole sweep. Only the failures that its verdict describes count."""
+        sweep, record = self._run(self.repetition.of_sweep(self.record.depth, minutes))
+        shown = {f"runs/{record.failure}", *(lead.run for lead in record.leads)}
+        attempts = [each for each in record.attempts if f"runs/{each.number}" in shown]
+        return self._trial(sweep, record, attempts)
 
-    def _attempt(self, repetition: Repetition, steps: tuple[str, ...]) -> Trial:
+    def _run(self, repetition: Repetition) -> tuple[Path, SweepRecord]:
         sweep = run_quietly(repetition, self._store)
         record = read_sweep(sweep)
         if record.reason == "error":
             raise CannotError(f"{record.sentence} (see {sweep})")
+        return sweep, record
+
+    def _trial(
+        self, sweep: Path, record: SweepRecord, attempts: Sequence[AttemptRecord]
+    ) -> Trial:
         has_passed = record.verdict == VALID or (self._is_down and _has_started(record))
         # A failure counts even if it was not confirmed, unless the sweep has found it to be its own.
         damages = tuple(
             _damage_of(attempt_directory(sweep, attempt.number))
-            for attempt in _with_steps(record.attempts, steps)
+            for attempt in attempts
             if attempt.result == "failed" and not has_passed
         )
         verdict = VALID if has_passed else INVALID if damages else UNKNOWN
         return Trial(
             directory=sweep,
-            result=Result(verdict=verdict, summary=record.sentence),
+            result=Result(verdict=verdict, summary=record.sentence, reason=record.reason),
             sentence=record.sentence,
             damages=tuple(dict.fromkeys(damages)),
             may_be_cut_short=bool(damages),  # the first failed check ends an attempt
@@ -126,17 +137,21 @@ def _with_steps(attempts: Sequence[AttemptRecord], steps: Sequence[str]) -> list
     return [attempt for attempt in attempts if steps_of(attempt) == steps]
 
 
-def _unnumbered(steps: Sequence[str]) -> list[str]:
-    return [step.rpartition("#")[0] for step in steps]
+def _compared_calls(sweep: Path, attempt: AttemptRecord) -> _Calls:
+    return _Calls(
+        usual=_calls_in(attempt_directory(sweep, 1)),
+        with_fault=_calls_in(attempt_directory(sweep, attempt.number)),
+    )
 
 
-def _calls_of(record: SweepRecord) -> set[tuple[str, str, str, str, int]]:
-    """Return the calls that the test causes without faults, and that a fault can strike."""
-    return {
-        (call.caller, call.callee, call.shape, call.outcome, call.occurrence)
-        for call in record.calls
-        if not (call.is_idle or call.is_recovery or call.skipped)
-    }
+def _calls_in(directory: Path) -> list[tuple[str, ...]]:
+    """Keep the order of each caller's calls, because a fix may only have changed that."""
+    try:
+        calls = calls_of(read_run(directory))
+    except UNREADABLE:  # so all calls count as changed
+        return []
+    calls.sort(key=lambda call: call.caller)
+    return [(*call.name, call.outcome) for call in calls if not call.is_background]
 
 
 def _has_started(record: SweepRecord) -> bool:

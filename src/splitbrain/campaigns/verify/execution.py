@@ -73,7 +73,8 @@ class Arm:
         if outcome == "failed" and self._failure is None:
             self._failure = trial
             self._report(trial)
-        if outcome == "unknown" and not (self._has_unknown or trial.has_same_seed):
+        is_expected = trial.has_same_seed or trial.is_obsolete
+        if outcome == "unknown" and not (self._has_unknown or is_expected):
             self._has_unknown = True
             self._problem = f"{trial.sentence}: {self._report(trial)}"
         for damage in trial.damages:
@@ -224,6 +225,8 @@ class Verification:
         """Return why further runs cannot lead to an answer."""
         if any(arm and arm.is_broken for arm in (self.new, self.old, self.original)):
             return "error"
+        if any(trial.is_obsolete for trial in self.new.trials):
+            return "changed-calls"
         if self._first_answer == "gone" or self.decision.is_stalled:
             may_fail = self.original and not self._original_decision.is_finished
             return None if may_fail or self.answer == "gone" else "undecided"

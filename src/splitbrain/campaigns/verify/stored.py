@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from splitbrain.campaigns.replay import stored_catalog
 from splitbrain.campaigns.subjects import locate, merged_into, subject_of
 from splitbrain.campaigns.verify.attempts import AttemptBuild
+from splitbrain.campaigns.verify.changed_calls import after_sweep
 from splitbrain.campaigns.verify.execution import Verification
 from splitbrain.campaigns.verify.merged import combined
 from splitbrain.campaigns.verify.runs import RunBuild
@@ -53,7 +54,7 @@ _REASONS: Final[dict[Reason, str]] = {
     "error": "the test does not run",
     "interrupted": "the verification was interrupted",
     "older-simulator": "the test passes, but an older simulator recorded it",
-    "changed-calls": "the attempt passes, but the application's calls have changed",
+    "changed-calls": "the application no longer makes the call that the fault struck",
 }
 
 
@@ -176,35 +177,22 @@ def _verify_test(
     with _keeping_latest(request.store), signals.campaign():
         reason = verification.run(request.seconds, is_interrupted)
         recorded = _save(plan, verification, display)
-    output = _output(plan, verification, reason, recorded, time.monotonic() - began_s)
+        output = _output(plan, verification, reason, recorded, time.monotonic() - began_s)
+        if isinstance(plan.new, AttemptBuild) and plan.new.has_other_calls:
+            output = replace(output, sweep_command=plan.new.record.command or None)
+            if output.verdict == "gone" or reason in ("changed-calls", "undecided"):
+                display.note("the application's calls have changed, so the whole sweep follows")
+                display.progress("sweeping")
+                return after_sweep(output, plan.new, began_s + request.seconds)
     if plan.has_older_simulator and not plan.old and verification.answer == "gone":
-        return _as_unknown(output, "older-simulator")
+        summary = f"CANNOT TELL: {_REASONS['older-simulator']}"
+        return replace(output, verdict="unknown", reason="older-simulator", summary=summary)
     if passes:
         limit = (
             f"{plan.directory} has no measured failure rate, so {passes} passes of it suffice"
         )
         return replace(output, limits=(limit,))
-    if isinstance(plan.new, AttemptBuild) and plan.new.has_other_calls:
-        return _with_changed_calls(output, plan.new)
     return output
-
-
-def _with_changed_calls(output: VerifyOutput, build: AttemptBuild) -> VerifyOutput:
-    output = replace(output, sweep_command=build.sweep_command or None)
-    if build.has_one_fault:
-        limit = (
-            "the calls have changed since the sweep; the fault was repeated at each occurrence of "
-            "its call, but at no other call"
-        )
-        return replace(output, limits=(limit,))
-    if output.verdict != "gone":
-        return output
-    return _as_unknown(output, "changed-calls")
-
-
-def _as_unknown(output: VerifyOutput, reason: Reason) -> VerifyOutput:
-    summary = f"CANNOT TELL: {_REASONS[reason]}"
-    return replace(output, verdict="unknown", reason=reason, summary=summary)
 
 
 def _is_measured(plan: _Plan, runs_min: int, counts: Counts) -> bool:

@@ -20,6 +20,7 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
         may_be_cut_short: whether a failure may have ended it early, so that it cannot pass.
         has_same_seed: whether it is a simulation with the finding's own seed. That seed was selected
             because it fails, and any change may shift its schedule, so it says nothing about a rate.
+        is_obsolete: whether its fault or order belongs to calls that the build no longer makes.
     """
 
     directory: Path
@@ -28,6 +29,7 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
     damages: tuple[Damage, ...] = ()
     may_be_cut_short: bool = False
     has_same_seed: bool = False
+    is_obsolete: bool = False
 
     def outcome(self, identity: Identity) -> Outcome:
         outcome = identity.outcome(self.result, self.damages)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Literal
+from typing import Final, Literal
 
 import msgspec
 
@@ -24,6 +24,13 @@ Reason = Literal[
     "changed-calls",
     "older-simulator",
 ]
+_NEXT_STEPS: Final[dict[Reason | None, str]] = {
+    "old-build-passes": "check that the old build has the bug, or shrink the run to raise its rate",
+    "error": "fix the error, and verify again",
+    "missing-test": "continue the hunt, which repeats every test of the finding",
+    "changed-calls": "fix what keeps the sweep from passing, and verify again",
+    "older-simulator": "hunt again in the build with the bug, and verify the new finding",
+}
 
 
 class OtherFinding(msgspec.Struct, frozen=True, kw_only=True):
@@ -97,8 +104,8 @@ class VerifyOutput(msgspec.Struct, frozen=True, kw_only=True):
         finding: how the finding was recognized.
         test: the directory of the run or attempt that was repeated.
         confidence: the confidence that `gone` requires.
-        chance: the probability of as many passes in a row with the bug present, or null after a
-            failure.
+        chance: the probability of as many passes in a row with the bug present. It is null
+            after a failure, and if `sweep` alone shows that the finding is gone.
         passes_left: how many more runs would have to pass, or null after a failure.
         rate: the failure rate with the bug, on which `chance` rests. It comes from the old build if
             there is one, and otherwise from earlier runs.
@@ -114,6 +121,7 @@ class VerifyOutput(msgspec.Struct, frozen=True, kw_only=True):
         limits: further ways in which the runs could have missed the bug.
         sweep_command: the command for the whole sweep if the application's calls have changed, or
             null.
+        sweep: the result of that sweep, which counts as one run, or null if it did not run.
     """
 
     verdict: Answer
@@ -134,6 +142,13 @@ class VerifyOutput(msgspec.Struct, frozen=True, kw_only=True):
     tests: tuple[VerifiedTest, ...] = ()
     limits: tuple[str, ...] = ()
     sweep_command: str | None = None
+    sweep: BuildRuns | None = None
+
+    @property
+    def failure(self) -> BuildRuns | None:
+        """The runs of the build in question among which the finding has occurred."""
+        groups = (self.build, self.original, self.sweep)
+        return next((runs for runs in groups if runs and runs.report), None)
 
 
 def percent(share: float) -> str:
@@ -158,11 +173,9 @@ def verification_text(output: VerifyOutput) -> str:
 
 
 def _evidence(output: VerifyOutput) -> Iterator[Entry]:
-    build, original = output.build, output.original
-    if summary := build.summary or (original and original.summary):
-        yield Entry(Label.DETAIL, without_verdict(summary, INVALID))
-    if output.verdict == "gone":
-        assert output.chance is not None
+    if output.failure and output.failure.summary:
+        yield Entry(Label.DETAIL, without_verdict(output.failure.summary, INVALID))
+    if output.verdict == "gone" and output.chance is not None:
         text = f"with the bug, this many passes would have a chance of {percent(output.chance)}"
         yield Entry(Label.DETAIL, text)
     for test in output.tests:
@@ -178,6 +191,8 @@ def _builds(output: VerifyOutput) -> Iterator[tuple[str, BuildRuns]]:
     yield "", output.build
     if output.original:
         yield " of the original test", output.original
+    if output.sweep:
+        yield " of the whole sweep", output.sweep
     if output.old_build:
         yield " of the old build", output.old_build
 
@@ -197,6 +212,9 @@ def _tested(output: VerifyOutput) -> Iterator[Entry]:
         or original.unknown
     ):
         yield Entry("", f"the original test, {output.original_test}: {_counts_text(original)}")
+    if output.sweep:
+        text = f"the whole sweep, because the calls have changed: {_counts_text(output.sweep)}"
+        yield Entry("", text)
     if output.recorded:
         text = f"the failure rate, {output.recorded} runs, was saved for the next verification"
         yield Entry("", text)
@@ -214,7 +232,7 @@ def _limits(output: VerifyOutput) -> Iterator[Entry]:
             "all failure rates are equally likely, because the rate of the bug was not measured"
         )
         yield Entry(Label.ASSUMED, text)
-    if output.verdict == "gone":
+    if output.verdict == "gone" and output.chance is not None:
         yield from _limits_of_gone(output)
     for limit in output.limits:
         yield from paragraph(Label.UNTESTED, limit)
@@ -256,8 +274,8 @@ def _counts_text(runs: BuildRuns) -> str:
 
 
 def _reports(output: VerifyOutput) -> Iterator[Entry]:
-    if report := output.build.report or (output.original and output.original.report):
-        yield Entry(Label.REPORT, report)
+    if output.failure and output.failure.report:
+        yield Entry(Label.REPORT, output.failure.report)
     if output.old_build and output.old_build.report:
         yield Entry(Label.REPORT, f"of the old build: {output.old_build.report}")
 
@@ -273,7 +291,7 @@ def _advice(output: VerifyOutput) -> Iterator[Entry]:
 
 def _next_step(output: VerifyOutput) -> str:
     if output.verdict == "present":
-        if output.build.report:
+        if output.build.report or output.sweep:
             return "fix the bug, and verify again"
         return (
             "fix the bug, and verify again; --original skips the shrunk test, which missed it"
@@ -281,10 +299,8 @@ def _next_step(output: VerifyOutput) -> str:
     has_others = output.build.other_findings or (
         output.original and output.original.other_findings
     )
-    if output.sweep_command:
-        return f"to test the changed calls: {output.sweep_command}"
-    if output.reason == "missing-test":
-        return "continue the hunt, which repeats every test of the finding"
+    if output.reason == "budget" and output.sweep_command:
+        return "allow more --minutes, so that the whole sweep can finish"
     if output.verdict == "gone" and has_others:
         return "read the reports of the other findings, which may have the same cause"
     if output.reason == "budget":
@@ -295,10 +311,4 @@ def _next_step(output: VerifyOutput) -> str:
         if output.original and not output.build.passed:
             other = "add --original"
         return f"fix what keeps the runs from passing, or {other}"
-    if output.reason == "old-build-passes":
-        return "check that the old build has the bug, or shrink the run to raise its rate"
-    if output.reason == "older-simulator":
-        return "hunt again in the build with the bug, and verify the new finding"
-    if output.reason == "error":
-        return "fix the error, and verify again"
-    return ""
+    return _NEXT_STEPS.get(output.reason, "")
