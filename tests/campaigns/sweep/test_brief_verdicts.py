@@ -61,6 +61,16 @@ def test_a_pass_counts_what_it_has_not_tested():
     assert "  assumed    a minor condition" in conclusion.full
 
 
+def test_a_greater_depth_is_not_advised_for_faults_that_only_needed_more_time():
+    settings = SweepSettings(depth="writes", faults=("lost-reply", "dropped-request", "pause"))
+    plan = SweepPlan(settings, (), ())
+    plan.add_recordings([[call("COMMIT")]] * 2)
+    findings = SweepFindings(passed=[plan.pop()], obstacle=Reason("budget", "the time ran out"))
+    text = "\n".join(conclude(findings, plan, settings, PYTEST_FLAGS).full)
+    assert "untested   dropped-request (in the attempts that remain)" in text
+    assert "untested   pause (--splitbrain-depth calls)" in text
+
+
 def test_the_longest_verdict_keeps_each_kind_of_line(tmp_path):
     labels = ("untested", "unchecked", "assumed", "warning")
     conclusion = conclusion_of(

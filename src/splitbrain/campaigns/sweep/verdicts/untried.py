@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final
 
 from splitbrain.campaigns.sweep.calls import (
@@ -61,24 +61,22 @@ def untried_remarks(
 
 def _unreached(plan: SweepPlan, made: Collection[str], flags: Flags) -> Iterator[Remark]:
     """Name the faults that only a greater depth, or more time, would inject."""
-    missing = faults_in(plan.remaining).difference(made)
-    if not missing:
-        return
-    depth = max(
-        min(plan.depth_of(each) for each in plan.remaining if name in faults_in([each]))
-        for name in missing
-    )
-    setting = (
-        f"{flags.depth} {DEPTHS[depth]}"
-        if depth > plan.depth
-        else "in the attempts that remain"
-    )
-    names = [name for name in FAULT_SIDES if name in missing]
-    families = dict.fromkeys(_family(name, made) for name in names)
-    yield Remark(
-        Label.UNTESTED,
-        f"{and_list(names)} ({setting})",
-        f"{and_list(list(families))} ({setting})",
+    depths: dict[str, int] = {}
+    for schedule in reversed(plan.remaining):  # the shallowest attempt with a fault comes last
+        depths |= dict.fromkeys(faults_in([schedule]), plan.depth_of(schedule))
+    missing = [name for name in FAULT_SIDES if name in depths and name not in made]
+    planned = [name for name in missing if depths[name] <= plan.depth]
+    if planned:
+        yield _unreached_remark(planned, made, "in the attempts that remain")
+    if deeper := [name for name in missing if name not in planned]:
+        depth = DEPTHS[max(depths[name] for name in deeper)]
+        yield _unreached_remark(deeper, {*made, *planned}, f"{flags.depth} {depth}")
+
+
+def _unreached_remark(names: Sequence[str], earlier: Collection[str], setting: str) -> Remark:
+    families = list(dict.fromkeys(_family(name, earlier) for name in names))
+    return Remark(
+        Label.UNTESTED, f"{and_list(names)} ({setting})", f"{and_list(families)} ({setting})"
     )
 
 
