@@ -8,6 +8,7 @@ import sys
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -226,6 +227,7 @@ def _only_command(
     required=True,
     metavar="COMMAND",
     help="The user's action. It runs without a shell, and {web} stands for the URL of the service web. "
+    "{python} is the interpreter that runs splitbrain. "
     "A command that keeps its files in {data} needs no service: it is killed at each change, and run "
     "again. Repeat the flag to race several actions.",
 )
@@ -547,6 +549,7 @@ def _stack_application(
     test: CommandTest, load: Sequence[str], system: str | None, ready_s: float | None
 ) -> SweptApplication:
     from splitbrain.campaigns.sweep.applications.stack import StackApplication
+    from splitbrain.campaigns.sweep.commands import PYTHON
     from splitbrain.runner import catalog as catalogs
     from splitbrain.systems.stack.definition import Stack
     from splitbrain.systems.stack.templates import placeholders
@@ -569,7 +572,15 @@ def _stack_application(
     variables = (str(text) for text in stack.env.values())
     shared = {each for text in variables for each in placeholders(text) if each != "data"}
     has_data = any(each.rpartition(".")[2] == "data" for each in test.placeholders | shared)
-    return StackApplication(stack, catalog, name, ready_s=ready_s, has_action_data=has_data)
+    application = StackApplication(
+        stack, catalog, name, ready_s=ready_s, has_action_data=has_data
+    )
+    services = application.services
+    known = {"data", PYTHON, *services, *chain(*services.values())}
+    for placeholder in sorted(test.placeholders):  # before any server starts
+        if (service := placeholder.partition(".")[0]) not in known:
+            raise UnknownName("service", service, services)
+    return application
 
 
 def _run(driven: Driven, test: CommandTest) -> None:

@@ -2,7 +2,6 @@
 
 import json
 import shlex
-import sys
 from pathlib import Path
 
 import pytest
@@ -38,7 +37,7 @@ def test_a_retry_charges_twice_unless_the_bank_is_idempotent(tool, bug, verdict,
         f"SYSTEMS = {{'shop': sb.Stack({{'bank': sb.Service(command={bank!r}, passive=True)}})}}\n"
     )
     (tool.directory / "client.py").write_text(CLIENT)
-    client = f"{shlex.quote(sys.executable)} client.py"
+    client = "{python} client.py"
     completed = tool.call(
         *(
             "sweep",
@@ -56,6 +55,17 @@ def test_a_retry_charges_twice_unless_the_bank_is_idempotent(tool, bug, verdict,
 
 
 @pytest.mark.processes
+def test_an_unknown_placeholder_is_rejected_before_any_service_starts(tool):
+    (tool.directory / "stack.py").write_text(
+        "import splitbrain as sb\n"
+        "SYSTEMS = {'shop': sb.Stack({'web': sb.Service(command='false {port}')})}\n"
+    )
+    completed = tool.call("sweep", "--load=stack.py", "--act=curl {web-1.host}:{port}")
+    assert completed.returncode == 2, completed
+    assert "unknown service 'port'" in completed.stderr
+
+
+@pytest.mark.processes
 @pytest.mark.deep
 def test_a_program_and_the_check_use_the_data_of_another_command(tool):
     store = (
@@ -69,7 +79,7 @@ def test_a_program_and_the_check_use_the_data_of_another_command(tool):
     (tool.directory / "client.py").write_text(CLIENT)
     completed = tool.call(
         *("sweep", "--load=stack.py", "--faults=kill", "--recovery-s=0.2", "--quiet-s=0.1"),
-        f"--act={shlex.quote(sys.executable)} client.py act {{web}}",
+        "--act={python} client.py act {web}",
         "--check=grep order {owner.data}/orders",
         "--dry-run",
     )

@@ -7,6 +7,7 @@ import contextlib
 import os
 import signal
 import subprocess
+import sys
 import tempfile
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -24,6 +25,8 @@ from splitbrain.substrates.tools import procfs
 from splitbrain.substrates.tools.child import describe_exit
 from splitbrain.systems.stack.templates import expand, placeholders, words_of
 
+PYTHON: Final = "python"
+"""The placeholder for the interpreter that runs splitbrain."""
 _TIMEOUT_S: Final = 120.0
 _OUTPUT_LINES: Final = 5
 _OUTPUT_BYTES: Final = 4096
@@ -84,7 +87,7 @@ class CommandTest:
     def __call__(self, sweep: Sweep, label: str) -> None:
         application = sweep._attempt.application
         for name in sorted(self.placeholders):
-            application.value(name)  # rejects an unknown name
+            _value(sweep, name)  # rejects an unknown name
         environment = {**os.environ, **application.environment(), procfs.LABEL: label}
         if self._preparation:
             argv = _expand(sweep, self._preparation)
@@ -241,7 +244,13 @@ def _placeholders_in(words: Sequence[str]) -> set[str]:
 
 
 def _expand(sweep: Sweep, words: Sequence[str]) -> list[str]:
-    return [expand(word, sweep.url) for word in words]
+    return [expand(word, partial(_value, sweep)) for word in words]
+
+
+def _value(sweep: Sweep, name: str) -> str:
+    """A Compose project may have a service with the name of the interpreter's placeholder."""
+    is_interpreter = name == PYTHON and name not in sweep._attempt.application.services
+    return sys.executable if is_interpreter else sweep.url(name)
 
 
 def _signal(process: subprocess.Popen[bytes], number: signal.Signals) -> None:
