@@ -50,6 +50,7 @@ from splitbrain.campaigns.sweep.searching.time_limit import (
 from splitbrain.campaigns.sweep.searching.trials import UNTRACED_LIMIT, SweepTrials, Tried
 from splitbrain.campaigns.sweep.settings import LEADS, SweepSettings
 from splitbrain.campaigns.sweep.states.starter import Language
+from splitbrain.campaigns.sweep.verdicts.acknowledgments import ignored_error_remarks
 from splitbrain.campaigns.sweep.verdicts.conclusion import conclude
 from splitbrain.campaigns.sweep.verdicts.flags import COMMAND_FLAGS, PYTEST_FLAGS
 from splitbrain.campaigns.sweep.verdicts.forms import full_lines
@@ -588,6 +589,7 @@ class Sweeper:
             findings.leads[:0] = [start.record(self._repeat) for start in starts]
             if LEADS in trials.settings.fail_on and starts[0].is_repeated:
                 findings.confirmed_lead = starts[0].schedule
+        findings.remarks += ignored_error_remarks(findings.ignoring, findings.leads)
         findings.attempts = len(records.attempts)
         findings.elapsed_s = records.elapsed_s
         conclusion = conclude(findings, trials.plan, trials.settings, self._flags)

@@ -13,7 +13,12 @@ from splitbrain.results.verdict_layout import Entry
 
 @dataclass
 class Finished:
-    """An attempt with the text of its own verdict. ``directory`` is relative to the sweep's."""
+    """An attempt with the text of its own verdict.
+
+    Attributes:
+        directory: is relative to the sweep's.
+        ignored_error: the status of 5xx after which an action has counted as acknowledged, if any.
+    """
 
     record: AttemptRecord
     schedule: AttemptSchedule
@@ -23,6 +28,7 @@ class Finished:
     directory: str = ""
     failed_start: FailedStart | None = None
     has_repeated_action: bool = False
+    ignored_error: str = ""
 
 
 @dataclass
@@ -53,6 +59,7 @@ class SweepFindings:
         unsettled: in how many attempts the application never became quiet.
         retried: how many attempts ended with an error, but passed when they were repeated.
         swallowed: in how many attempts an assertion failed inside an action.
+        ignoring: the attempts with an ``ignored_error``, apart from controls.
         is_inspected: whether the test has a check, or makes a call after its last action.
         has_check: false for a command without ``--check``.
         controls: what the check has noticed.
@@ -94,6 +101,7 @@ class SweepFindings:
     unsettled: int = 0
     retried: int = 0
     swallowed: int = 0
+    ignoring: list[Finished] = field(default_factory=list)
     is_inspected: bool = True
     has_check: bool = True
     controls: list[ControlRecord] = field(default_factory=list)

@@ -17,6 +17,7 @@ from splitbrain.campaigns.sweep.applications.disks import ProgramDisks
 from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt, SweepAttempt
 from splitbrain.campaigns.sweep.attempts.deadline import ControlDeadline, ControlOverdue
 from splitbrain.campaigns.sweep.attempts.handle import Outcomes, Sweep, failure_of
+from splitbrain.campaigns.sweep.attempts.ignored_errors import ignored_error
 from splitbrain.campaigns.sweep.attempts.loop import BackgroundLoop
 from splitbrain.campaigns.sweep.attempts.storage import log_sizes, store_attempt
 from splitbrain.campaigns.sweep.attempts.trace import AttemptTrace
@@ -240,6 +241,7 @@ class Executor:
         finished = Finished(record, request.schedule, result.sentence, evidence, waited_s)
         finished.failed_start = attempt.failed_start
         finished.has_repeated_action = attempt.has_repeated_action
+        finished.ignored_error = ignored_error(attempt.ops, attempt.traffic.all_calls)
         return Tried(attempt, AttemptTrace.of(attempt, finished))
 
     def stop(self) -> None:

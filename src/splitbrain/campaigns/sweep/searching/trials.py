@@ -211,6 +211,8 @@ class SweepTrials:
         """Collect what every attempt shows."""
         has_old_names = False
         if not trace.schedule.control:
+            if trace.finished.ignored_error:
+                self.findings.ignoring.append(trace.finished)
             self._names.add(trace.schedule, trace.all_calls)
             if trace.schedule != NO_FAULTS:  # the recordings are compared together
                 has_old_names = self.learn_random_names()

@@ -9,6 +9,7 @@ from splitbrain.campaigns.sweep.calls import REDELIVERY, SERVER_RESTART
 from splitbrain.campaigns.sweep.planning.findings import Finished, SweepFindings
 from splitbrain.campaigns.sweep.planning.plan import SweepPlan
 from splitbrain.campaigns.sweep.remarks import Remark
+from splitbrain.campaigns.sweep.verdicts.acknowledgments import ignored_error_remarks
 from splitbrain.campaigns.sweep.verdicts.tested import effort_text
 from splitbrain.results.text import plural
 from splitbrain.results.verdict_layout import Label
@@ -36,6 +37,7 @@ def failure_remarks(
     yield Remark(Label.TESTED, f"{_history(failure, findings)} {effort_text(findings)}")
     if not findings.is_single:
         yield Remark(Label.UNTESTED, _remainder(failure, plan))
+    yield from ignored_error_remarks([failure])
     if failure.has_repeated_action:
         text = (
             "an action that has stored nothing may be repeated; if not, make it catch its error"
