@@ -7,7 +7,7 @@ import glob
 import os
 import re
 import socket
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING
 
@@ -38,12 +38,26 @@ class Exclusions:
 
     def includes(self, name: Name) -> bool:
         return self._use(
-            [
-                text
-                for text, pattern in self._patterns.items()
-                if pattern.matches([name.caller], [name.callee], name.signature, "")
-            ]
+            [text for text, pattern in self._patterns.items() if _selects(pattern, name)]
         )
+
+    def hidden_writes(
+        self, writes: Sequence[Name], idle: Sequence[Name]
+    ) -> Iterator[tuple[str, list[Name]]]:
+        """Yield each pattern with those of the test's writes that it may select by accident.
+
+        A write is excluded on purpose if a pattern names its table or path, and selects no idle call.
+        """
+        for text, pattern in self._patterns.items():
+            is_for_idle_calls = any(_selects(pattern, name) for name in idle)
+            hidden = [
+                name
+                for name in writes
+                if _selects(pattern, name)
+                and (is_for_idle_calls or not _names_target(text, name))
+            ]
+            if hidden:
+                yield text, hidden
 
     def links(self) -> dict[str, str]:
         """Return the pattern behind each glob for a whole link. A host's name also gives its addresses.
@@ -72,6 +86,24 @@ class Exclusions:
     def _use(self, matching: Sequence[str]) -> bool:
         self.unused = [text for text in self.unused if text not in matching]
         return bool(matching)
+
+
+def _selects(pattern: CallPattern, name: Name) -> bool:
+    return pattern.matches([name.caller], [name.callee], name.signature, "")
+
+
+def _names_target(text: str, name: Name) -> bool:
+    """Whether a pattern has a word of a signature that is neither its verb nor an SQL keyword.
+
+    >>> name = Name("web", "db", "INSERT INTO audit VALUES (?)")
+    >>> [_names_target(text, name) for text in ("web->db", "INSERT INTO *", "* audit*")]
+    [False, False, True]
+    """
+    _, _, signature, _ = split_call(text)
+    verb = name.signature.partition(" ")[0]
+    return any(
+        word not in verb and not word.isupper() for word in re.findall(r"\w+", signature)
+    )
 
 
 @functools.cache

@@ -197,6 +197,17 @@ def endless_remark(names: Sequence[Name], waited_s: float) -> Remark:
     return Remark(Label.ASSUMED, text, summary)
 
 
+def hidden_write_remarks(pattern: str, writes: Sequence[Name]) -> Iterator[Remark]:
+    names = _some([str(name) for name in writes])
+    yield Remark(
+        Label.WARNING,
+        f"exclude '{pattern}' also keeps faults from the test's own writes: {names}",
+    )
+    yield Remark(
+        Label.NEXT, f"narrow '{pattern}' to the signatures of the calls that need no faults"
+    )
+
+
 def unswept_writes(ledger: CallLedger, idle: IdleCalls, depth: int) -> list[Observed]:
     """Return the calls that every fault has missed, although the test may write with them."""
     return [entry.call for entry, reason in _missed(ledger, idle, depth) if reason.is_gap]

@@ -39,6 +39,7 @@ from splitbrain.campaigns.sweep.remarks import COUNTED, Reason, Remark
 from splitbrain.campaigns.sweep.searching.servers import plan_server_faults
 from splitbrain.campaigns.sweep.searching.trials import Attempts, SweepTrials, Tried
 from splitbrain.checkers.runs.attempts import ACT
+from splitbrain.nemesis.triggers.call_points import Name
 from splitbrain.results.verdict_layout import Label
 
 _IDLE_S: Final = 2.2
@@ -218,7 +219,21 @@ class HabitRecorder:
             return False
         late_writes = yield from self._find_late_writes(first, first_starts)
         self._make_plan(first, recordings, first_starts, late_writes)
+        self._check_exclusions(first, recordings)
         return True
+
+    def _check_exclusions(
+        self, first: SweepAttempt, recordings: Sequence[SweepAttempt]
+    ) -> None:
+        """A write that only some recordings have may be a slow heartbeat."""
+        if not recordings:
+            return
+        protected = self._application.protected
+        writes = set.intersection(*map(_caused_writes, recordings))
+        unprotected = sorted(name for name in writes if name.caller not in protected)
+        idle = [call.name for call in first.traffic.all_calls if call.is_idle]
+        for pattern, hidden in self._habits.exclusions.hidden_writes(unprotected, idle):
+            self._findings.remarks += gaps.hidden_write_remarks(pattern, hidden)
 
     def _find_late_writes(
         self, first: SweepAttempt, first_starts: Sequence[SweepAttempt]
@@ -467,6 +482,18 @@ class HabitRecorder:
 def _acted_ns(attempt: SweepAttempt) -> int:
     """Return when the first action began."""
     return min((op.time_ns for op in attempt.ops if op.f == ACT), default=attempt.ended_ns)
+
+
+def _caused_writes(attempt: SweepAttempt) -> set[Name]:
+    """Return the writes that the actions have caused, including the excluded ones."""
+    acted_ns = _acted_ns(attempt)
+    return {
+        call.name
+        for call in attempt.traffic.all_calls
+        if call.sent_ns > acted_ns
+        and call.has_effect
+        and not (call.is_observer or call.is_notice)
+    }
 
 
 def _tested_calls(attempt: SweepAttempt) -> list[Observed]:
