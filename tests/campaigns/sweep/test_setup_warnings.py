@@ -8,6 +8,7 @@ import pytest
 from splitbrain.substrates.tools.procfs import find_program
 from tests.campaigns.sweep.test_command import SERVICES
 
+CHECK = "--check={python} client.py check {bank}"
 CLIENT = """
 import json, os, sys
 from urllib.request import urlopen
@@ -26,16 +27,16 @@ for _ in range({"ignore": 1, "raise": 1, "retry": 2}.get(step, 0)):
 
 @pytest.mark.processes
 @pytest.mark.parametrize(
-    ("step", "flags", "code", "subject"),
+    ("step", "fault", "flag", "warning"),
     [
-        ("ignore", ["--check={python} client.py check {bank}"], 1, r"attempt \d"),
-        ("ignore", ["--no-double"], 3, "lead 1"),
-        ("raise", ["--no-double"], 3, ""),
-        ("retry", ["--no-double"], 3, ""),
+        ("ignore", "rejected-500", CHECK, r"in attempt \d, an action .* got status 500"),
+        ("ignore", "dropped-request", "--no-double", "in lead 1, an action .* got no response"),
+        ("raise", "rejected-500", "--no-double", ""),
+        ("retry", "rejected-500", "--no-double", ""),
     ],
 )
-def test_an_action_that_ends_with_a_server_error_must_not_be_acknowledged(
-    tool, step, flags, code, subject
+def test_an_action_that_ignores_the_failure_of_its_last_request_gets_a_warning(
+    tool, step, fault, flag, warning
 ):
     bank = f"{{python}} {shlex.quote(str(SERVICES))} bank {{port}}"
     (tool.directory / "stack.py").write_text(
@@ -44,15 +45,15 @@ def test_an_action_that_ends_with_a_server_error_must_not_be_acknowledged(
     )
     (tool.directory / "client.py").write_text(CLIENT)
     done = tool.call(
-        *("sweep", "--load=stack.py", f"--act={{python}} client.py {step} {{bank}}", *flags),
+        *("sweep", "--load=stack.py", f"--act={{python}} client.py {step} {{bank}}", flag),
         *(
             "--recovery-s=0.1",
-            "--attempt=rejected-500 at before-request(client->bank POST /order)#1",
+            f"--attempt={fault} at before-request(client->bank POST /order)#1",
         ),
     )
-    assert done.returncode == code, done
-    warning = rf"in {subject or '.*'}, an action counted as acknowledged .* 500 \(POST /order\)"
-    assert bool(re.search(warning, done.stdout)) == bool(subject), done
+    assert done.returncode == (1 if flag == CHECK else 3), done
+    assert ("counted as acknowledged" in done.stdout) == bool(warning), done
+    assert re.search(warning, done.stdout), done
 
 
 @pytest.mark.processes

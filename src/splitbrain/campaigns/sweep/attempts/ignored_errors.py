@@ -1,4 +1,4 @@
-"""Finds an action that has ignored a server error. It does no I/O.
+"""Finds an action that has ignored the failure of its last HTTP request. It does no I/O.
 
 Such an action counts as acknowledged, so a correct application then appears to lose its write.
 """
@@ -15,7 +15,7 @@ from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
 
 
 def ignored_error(ops: Sequence[Op], calls: Sequence[Observed]) -> str:
-    """Describe the first status of 5xx that ended an acknowledged action, or return ""."""
+    """Describe the first failed request that has ended an acknowledged action, or return ""."""
     requests = [
         call for call in calls if call.node == CLIENT and not (call.is_observer or call.is_file)
     ]
@@ -30,13 +30,16 @@ def ignored_error(ops: Sequence[Op], calls: Sequence[Observed]) -> str:
             if call.actor == actor and previous_end_ns[actor] < call.sent_ns <= op.time_ns
         ]
         previous_end_ns[actor] = op.time_ns
-        if op.type == "ok" and own and (status := _http_status(own[-1])).startswith("5"):
-            return f"status {status} ({own[-1].name.signature})"
+        if op.type == "ok" and own and (failure := _failure_of(own[-1])):
+            return f"{failure} ({own[-1].name.signature})"
     return ""
 
 
-def _http_status(call: Observed) -> str:
-    """Return the status that a fault has injected, or else the callee's."""
+def _failure_of(call: Observed) -> str:
+    """Describe a status of 5xx, or a response that a fault has prevented. Otherwise, return ""."""
     if call.protocol != "http":
         return ""
-    return ERROR_FAULTS[call.fault].name if call.fault in ERROR_FAULTS else call.status
+    status = ERROR_FAULTS[call.fault].name if call.fault in ERROR_FAULTS else call.status
+    if call.fault and not status:
+        return "no response"
+    return f"status {status}" if status.startswith("5") else ""

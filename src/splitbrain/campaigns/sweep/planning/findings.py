@@ -17,7 +17,7 @@ class Finished:
 
     Attributes:
         directory: is relative to the sweep's.
-        ignored_error: the status of 5xx after which an action has counted as acknowledged, if any.
+        ignored_error: how the last request of an acknowledged action has failed, if it has.
     """
 
     record: AttemptRecord

@@ -1,4 +1,4 @@
-"""The lines of a verdict about actions that have ignored a server error."""
+"""The lines of a verdict about actions that have ignored the failure of a request."""
 
 from __future__ import annotations
 
@@ -31,5 +31,5 @@ def ignored_error_remarks(
     )
     yield Remark(
         Label.NEXT,
-        "make the action raise an exception or exit with an error after such a status",
+        "make the action raise an exception or exit with an error if its request fails",
     )
