@@ -360,3 +360,31 @@ def test_names_that_differ_in_each_recording_are_one_table():
     assert compare(recordings, uploaded("orange"))[1] is None
     worst = compare(recordings, uploaded("orange", "papaya"))[1].differences[0]
     assert (worst.harm, worst.table.name) == ("duplicate", "uploads/?.txt")
+
+
+@pytest.mark.parametrize(("usual", "faulty"), [(1, 0), (-1, 0), (0, 1), (1, 2)])
+def test_a_change_is_compared_whatever_earlier_attempts_have_left(usual, faulty):
+    """Attempts alternate as in a suite, where a fixture may add a row before each of them."""
+    generator = random.Random(0)
+    for prepared in range(max(0, -usual), 2):
+        notes = []
+
+        def attempt(growth, notes=notes, prepared=prepared):
+            notes += [{"text": generator.random()} for _ in range(prepared)]
+            before = list(notes)
+            if growth < 0:
+                notes.pop()
+            notes += [{"text": generator.random()} for _ in range(growth)]
+            return change_of({"notes": before}, {"notes": notes})
+
+        changes, recordings = [], []
+        for _ in range(3):
+            changes.append(attempt(faulty))
+            recordings.append(attempt(usual))
+            assert all(compare(recordings, change)[1] for change in changes)
+
+
+def test_a_write_that_moves_across_the_beginning_of_the_test_is_no_lead():
+    seeded = {"plans": [{"name": "free"}], "orders": []}
+    final = {"plans": [{"name": "free"}, {"name": "paid"}], "orders": [{"item": "tea"}]}
+    assert compare([change_of(seeded, final)] * 2, change_of({}, final))[1] is None

@@ -86,7 +86,7 @@ def differences(
         if is_unread or not variation.includes(name):
             continue
         table, usual = table_of(change, name), table_of(expected.sample, name)
-        if table.growth != usual.growth and _has_usual_size(name, change, expected.sample):
+        if variation.is_reset(name) and _has_only_other_start(name, change, expected.sample):
             continue
         generated = table.generated | usual.generated
         tolerance = Tolerance(shifts, generated if has_other_start else ())
@@ -132,10 +132,11 @@ def _shifts(change: StateChange, expected: StateChange) -> set[tuple[int, int]]:
     return {(one, other) for one, other in shifts if one != other}
 
 
-def _has_usual_size(name: TableName, change: StateChange, expected: StateChange) -> bool:
-    """If its growth differs nevertheless, a write has moved across the test's beginning."""
+def _has_only_other_start(name: TableName, change: StateChange, expected: StateChange) -> bool:
+    """The usual size after another growth shows that a write has moved across the test's beginning."""
     is_known = name in change.sizes and name in expected.sizes
-    return is_known and change.sizes[name] == expected.sizes[name]
+    has_usual_size = is_known and change.sizes[name] == expected.sizes[name]
+    return has_usual_size and table_of(change, name).growth != table_of(expected, name).growth
 
 
 def _harm(actual: float, usual: float) -> Harm:

@@ -179,6 +179,11 @@ class Variation:
     def is_restless(self, name: TableName) -> bool:
         return name in self._noise
 
+    def is_reset(self, name: TableName) -> bool:
+        """Whether several recordings have shown that no rows accumulate from attempt to attempt."""
+        sizes = [change.sizes[name] for change in self._recordings]
+        return len(sizes) > 1 and len(set(sizes)) == 1
+
     def includes(self, name: TableName) -> bool:
         """Whether a table is compared at all. Calls count only if a service's work shows in no data."""
         is_redundant = name.unit == "call" and name.service in self._stateful
