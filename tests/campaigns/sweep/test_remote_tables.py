@@ -43,7 +43,7 @@ def execute_in_postgres(url, port):
             CREATE SERVER far FOREIGN DATA WRAPPER postgres_fdw
                 OPTIONS (host '127.0.0.1', port '{port}', connect_timeout '2');
             CREATE USER MAPPING FOR CURRENT_USER SERVER far;
-            CREATE TABLE orders AS SELECT generate_series(0, {servers.ROWS_MAX}) AS id;
+            CREATE TABLE orders AS SELECT 1 AS id;
             CREATE FOREIGN TABLE remote () INHERITS (orders) SERVER far""")
 
 

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
-from splitbrain.campaigns.sweep.calls import AttemptSchedule
+from splitbrain.campaigns.sweep.calls import NO_FAULTS, AttemptSchedule
 from splitbrain.campaigns.sweep.observing.traffic import AttemptTraffic
 from splitbrain.campaigns.sweep.states.changes import StateChange
 from splitbrain.campaigns.sweep.states.reading import (
@@ -101,7 +101,10 @@ class StateObserver:
         beginning, self._beginning = self._beginning, None
         if beginning is None:
             return None
-        return await asyncio.to_thread(change_between, beginning, await self._read())
+        change = await asyncio.to_thread(change_between, beginning, await self._read())
+        if self._schedule != NO_FAULTS:
+            change.beginnings.clear()  # they may be large, and each attempt's change is kept
+        return change
 
     async def _read(self) -> ApplicationState:
         named = {call.details.queue for call in self._traffic.all_calls if call.details.queue}

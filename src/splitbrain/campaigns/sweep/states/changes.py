@@ -8,26 +8,24 @@ The rows before and after an attempt are matched by their primary keys.
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from itertools import islice
 from typing import Final, NamedTuple
 
 from splitbrain.campaigns.sweep.calls import Observed
 from splitbrain.campaigns.sweep.states.tables import (
+    Record,
     Row,
     TableAccess,
     TableName,
     TableRows,
     Tables,
-    Value,
 )
 from splitbrain.campaigns.sweep.states.values import Opaque, Tree, parsed
 
 _CHANGED_ROWS_MAX: Final = 1000
 """If more rows of a table have changed, they are only counted."""
-_SAMPLE_ROWS: Final = 20
 _COMPARISONS_MAX: Final = 50_000
 """Limits the search for earlier rows that new ones resemble."""
 
@@ -68,18 +66,6 @@ class TableChange:
     is_counted: bool = False
 
 
-class Beginning(NamedTuple):
-    """The initial contents of a table.
-
-    Attributes:
-        hashes: one for the values in each column. They are valid within one process.
-        sample: its first rows.
-    """
-
-    hashes: dict[str, int]
-    sample: list[Row]
-
-
 @dataclass
 class StateChange:
     """The change to all tables that differ, even if only in times or IDs.
@@ -87,30 +73,33 @@ class StateChange:
     Attributes:
         unread: why the data of a service is unknown.
         limits: what else could not be compared, as texts for the verdict.
+        uncompared: the tables among those that have changed, or may have.
         writers: the services that have made a possible write.
         sizes: the final number of rows in each table that was read.
-        beginnings: its initial contents.
+        beginnings: its initial contents. Only those of recordings are needed.
     """
 
     tables: dict[TableName, TableChange] = field(default_factory=dict)
     unread: dict[str, str] = field(default_factory=dict)
     limits: set[str] = field(default_factory=set)
+    uncompared: dict[TableName, str] = field(default_factory=dict)
     writers: set[str] = field(default_factory=set)
     sizes: Counter[TableName] = field(default_factory=Counter)
-    beginnings: dict[TableName, Beginning] = field(default_factory=dict)
+    beginnings: dict[TableName, TableRows] = field(default_factory=dict)
 
     def add_tables(self, before: Tables, after: Tables) -> None:
         for name in before.keys() | after.keys():
             old, new = before.get(name, TableRows()), after.get(name, TableRows())
             self.sizes[name] += new.rows.total()
-            self.beginnings[name] = _beginning(old.rows)
-            if old.is_counted or new.is_counted:
-                self.limits.add(f"the values in {name}, which has too many rows")
-            if old.rows != new.rows:
+            self.beginnings[name] = old
+            if not old.has_same_rows(new):
                 change = _table_change(old, new)
-                if change.is_counted and name.unit != "message":
-                    self.limits.add(f"the values in {name}, which has too many rows")
+                if old.is_counted or new.is_counted:
+                    self.uncompared[name] = f"the values in {name}, which is too large"
+                elif change.is_counted and name.unit != "message":
+                    self.uncompared[name] = f"the values in {name}, where too many rows changed"
                 self.add(name, change)
+        self.limits.update(self.uncompared.values())
 
     def add(self, name: TableName, change: TableChange) -> None:
         """One name can stand for the tables of several nodes or files."""
@@ -143,15 +132,6 @@ class StateChange:
             table.growth += 1
 
 
-def _beginning(rows: Iterable[Row]) -> Beginning:
-    columns = defaultdict[str, set[Value]](set)
-    for row in rows:
-        for column, value in row:
-            columns[column].add(value)
-    hashes = {column: hash(frozenset(values)) for column, values in columns.items()}
-    return Beginning(hashes, list(islice(rows, _SAMPLE_ROWS)))
-
-
 def _table_change(before: TableRows, after: TableRows) -> TableChange:
     generated = before.generated | after.generated
     change = TableChange(
@@ -159,14 +139,17 @@ def _table_change(before: TableRows, after: TableRows) -> TableChange:
         generated=generated,
         access=after.access or before.access,
     )
-    added, removed = after.rows - before.rows, before.rows - after.rows
+    differing = {record for record, _ in before.rows.items() ^ after.rows.items()}
+    gains = Counter({record: after.rows[record] - before.rows[record] for record in differing})
     if (
         before.is_counted
         or after.is_counted
-        or max(added.total(), removed.total()) > _CHANGED_ROWS_MAX
+        or max((+gains).total(), (-gains).total()) > _CHANGED_ROWS_MAX
     ):
         change.is_counted = True
         return change
+    new, old = _decoded(after, +gains), _decoded(before, -gains)
+    added, removed = new - old, old - new  # records can differ in their encoding alone
     change.new_ids = _ids(added, generated) - _ids(removed, generated)
     key_columns = after.key or before.key
 
@@ -181,6 +164,8 @@ def _table_change(before: TableRows, after: TableRows) -> TableChange:
     inserted = [row for row in added.elements() if key_of(row) not in updated_keys]
     # A row that has only been given another ID is unchanged.
     renumbered = Counter(map(content_of, deleted)) & Counter(map(content_of, inserted))
+    is_affordable = 0 < len(inserted) * len(before.rows) <= _COMPARISONS_MAX
+    resembled = list(map(before.decode, before.rows)) if is_affordable else []
     for sign, rows in ((-1, deleted), (1, inserted)):
         skipped = renumbered.copy()
         for row in rows:
@@ -190,8 +175,7 @@ def _table_change(before: TableRows, after: TableRows) -> TableChange:
             elif sign < 0:
                 change.rows.append(ChangedRow(-1, fields_of(row), key_of(row)))
             else:
-                is_affordable = len(change.rows) * len(before.rows) <= _COMPARISONS_MAX
-                novel = _novel_columns(content, before.rows) if is_affordable else None
+                novel = _novel_columns(content, resembled)
                 change.rows.append(ChangedRow(1, fields_of(content), key_of(row), None, novel))
     earlier = {key_of(row): fields_of(row) for row in removed if key_of(row) in updated_keys}
     for row in added:
@@ -200,6 +184,11 @@ def _table_change(before: TableRows, after: TableRows) -> TableChange:
             change.rows.append(ChangedRow(-1, earlier[key], key))
             change.rows.append(ChangedRow(1, fields_of(row), key, earlier[key]))
     return change
+
+
+def _decoded(table: TableRows, records: Counter[Record]) -> Counter[Row]:
+    """The order must not depend on hashes, because it decides which rows a lead shows."""
+    return Counter(map(table.decode, sorted(records.elements(), key=repr)))
 
 
 def _ids(rows: Iterable[Row], generated: frozenset[str]) -> frozenset[int]:

@@ -9,10 +9,9 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-from splitbrain.campaigns.sweep.states.servers import read_sql_table
 from splitbrain.campaigns.sweep.states.tables import (
     Argument,
-    Row,
+    Record,
     TableAccess,
     TableName,
     TableRows,
@@ -20,6 +19,7 @@ from splitbrain.campaigns.sweep.states.tables import (
     Value,
     glob_of,
     quoted,
+    records_of,
     value_of,
 )
 from splitbrain.campaigns.sweep.states.values import Opaque, json_document
@@ -81,7 +81,7 @@ def changed_files(
                     value.find("\n") == len(value) - 1
                 )  # JSON Lines may get further ones
                 if is_one_line or json_document(value) is None:
-                    lines = Counter[Row](
+                    lines = Counter[Record](
                         (("path", path), ("", line)) for line in value.splitlines()
                     )
                     _add(
@@ -158,5 +158,6 @@ def _sqlite_tables(
                     table.generated = frozenset(table.key)
                 if client:
                     table.access = client._replace(target=quoted(name))
-                read_sql_table(cursor, quoted(name), table)
+                cursor.execute(f"SELECT * FROM {quoted(name)}")  # noqa: S608
+                table.rows.update(records_of(cursor))
                 yield name, table

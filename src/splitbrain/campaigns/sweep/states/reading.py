@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
+from collections import deque
 from collections.abc import Collection
 from dataclasses import dataclass, field
+from typing import Final
 from urllib.parse import urlsplit
+from weakref import WeakKeyDictionary
 
 from splitbrain.campaigns.sweep.applications.application import ProgramFiles, SweptApplication
 from splitbrain.campaigns.sweep.calls import CLIENT
@@ -15,6 +18,9 @@ from splitbrain.campaigns.sweep.states.files import changed_files
 from splitbrain.campaigns.sweep.states.servers import READERS, ServerAccess
 from splitbrain.campaigns.sweep.states.tables import Tables
 from splitbrain.env.install_hints import install_hint
+
+_latest_reads: Final = WeakKeyDictionary[SweptApplication, deque[Tables]]()
+"""The tables at the beginning and the end of an attempt, which the next one is likely to repeat."""
 
 
 @dataclass
@@ -38,6 +44,7 @@ async def read_state(
 ) -> ApplicationState:
     """Read all servers and files. The proxy reports none of these calls."""
     state = ApplicationState()
+    latest = _latest_reads.setdefault(application, deque(maxlen=2))
 
     async def read_server(service: str, url: str) -> None:
         reader = READERS.get(urlsplit(url).scheme)
@@ -48,7 +55,7 @@ async def read_state(
             return
         try:
             tables = await asyncio.to_thread(
-                reader.read, ServerAccess(service, url, queues, state.limits)
+                reader.read, ServerAccess(service, url, queues, state.limits, list(latest))
             )
         except ImportError:
             hint = install_hint(f"splitbrain[{reader.extra}]")
@@ -75,6 +82,7 @@ async def read_state(
             if node in application.programs
         ),
     )
+    latest.append(state.tables)
     return state
 
 

@@ -5,16 +5,25 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping
+import zlib
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from splitbrain.campaigns.sweep.observing.views import POSTGRES_DATABASES
+from splitbrain.campaigns.sweep.states.buckets import (
+    BUCKET,
+    BUCKETS,
+    digests_query,
+    read_buckets,
+)
 from splitbrain.campaigns.sweep.states.tables import (
+    BYTES_MAX,
     ROWS_MAX,
     Argument,
     Command,
+    Record,
     Row,
     TableAccess,
     TableName,
@@ -22,12 +31,19 @@ from splitbrain.campaigns.sweep.states.tables import (
     Tables,
     glob_of,
     quoted,
+    records_of,
     value_of,
 )
 from splitbrain.errors import CannotError
 from splitbrain.substrates.proxy.protocols.signatures import NAME_BYTES_MAX, mask_key
 
 _TIMEOUT_S: Final = 5
+_SCAN_TIMEOUT_S: Final = 60
+_REDIS_KEYS_MAX: Final = 10_000
+_POSTGRES_OPTIONS: Final = (
+    f"-c lock_timeout={_TIMEOUT_S}s -c statement_timeout={_SCAN_TIMEOUT_S}s -c jit=off"
+    r" -c default_transaction_isolation=repeatable\ read"
+)
 _POSTGRES_TABLES: Final = """SELECT own_schema.nspname, own.relname, root_schema.nspname, root.relname,
     ARRAY(
         SELECT attname::text FROM pg_attribute
@@ -52,7 +68,8 @@ _MYSQL_OWN: Final = """table_schema NOT LIKE 'splitbrain_saved%'
 _MYSQL_TABLES: Final = f"""SELECT table_schema, table_name, engine FROM information_schema.tables
     WHERE table_type IN ('BASE TABLE', 'SYSTEM VERSIONED') AND {_MYSQL_OWN}"""  # noqa: S608
 _MYSQL_KEYS: Final = """SELECT column_name, column_key = 'PRI', extra LIKE '%%auto_increment%%'
-    FROM information_schema.columns WHERE table_schema = %s AND table_name = %s"""
+    FROM information_schema.columns WHERE table_schema = %s AND table_name = %s
+    ORDER BY ordinal_position"""
 _MYSQL_LOCAL_ENGINES: Final = (
     "ARCHIVE", "ARIA", "BLACKHOLE", "CSV", "INNODB", "MEMORY", "MROONGA", "MRG_MYISAM", "MYISAM",
     "ROCKSDB", "TOKUDB",
@@ -76,12 +93,17 @@ class ServerAccess(NamedTuple):
     Attributes:
         queues: the possible names of a broker's queues, which AMQP cannot list.
         limits: receives a text for anything that is left out.
+        earlier: the results of its latest reads.
     """
 
     service: str
     url: str
     queues: Collection[str]
     limits: set[str]
+    earlier: Sequence[Tables] = ()
+
+    def earlier_reads(self, name: TableName) -> list[TableRows]:
+        return [tables[name] for tables in self.earlier if name in tables]
 
     def argument(self, part: str, prefix: str = "") -> Argument:
         return Argument(f"{self.service}.{part}", prefix)
@@ -95,7 +117,7 @@ def _read_postgres(server: ServerAccess) -> Tables:
             server.url,
             **login,
             connect_timeout=_TIMEOUT_S,
-            options=f"-c statement_timeout={_TIMEOUT_S}s",
+            options=_POSTGRES_OPTIONS,
             client_encoding="utf8",
             autocommit=True,
         )
@@ -121,26 +143,25 @@ def _postgres_tables(server: ServerAccess, connection: Any, prefix: str) -> Tabl
         )
     foreign = connection.execute(_POSTGRES_FOREIGN).fetchall()
     tables: Tables = {}
+    partitions = defaultdict[TableName, list[str]](list)
     for *names, generated, key in connection.execute(_POSTGRES_TABLES).fetchall():
         own_schema, own, schema, name = names
-        source = f"{quoted(own_schema)}.{quoted(own)}"
         label = name if schema == "public" else f"{schema}.{name}"
         target = quoted(name) if schema == "public" else f"{quoted(schema)}.{quoted(name)}"
         # Without ONLY, a query also reads a foreign table that inherits from this one.
         access = TableAccess("postgresql", psql, f"ONLY {target}" if foreign else target)
-        table = tables.setdefault(
-            TableName(server.service, prefix + label, "row"),
-            TableRows(key=tuple(key), generated=frozenset(generated), access=access),
+        full_name = TableName(server.service, prefix + label, "row")
+        tables.setdefault(
+            full_name,
+            TableRows(
+                key=tuple(key), generated=frozenset(generated), access=access, decode=_json_row
+            ),
         )
-        query = f"SELECT to_json(t.*)::text FROM ONLY {source} t LIMIT {ROWS_MAX + 1}"  # noqa: S608
-        texts = connection.execute(query).fetchall()
-        if table.is_counted or table.rows.total() + len(texts) > ROWS_MAX:
-            counting = f"SELECT count(*) FROM ONLY {source}"  # noqa: S608 - the names are quoted
-            table.keep_only_count(
-                table.rows.total() + connection.execute(counting).fetchone()[0]
-            )
-        else:
-            table.rows.update(_row(json.loads(text)) for (text,) in texts)
+        partitions[full_name].append(f"ONLY {quoted(own_schema)}.{quoted(own)}")
+    for full_name, table in tables.items():
+        _read_postgres_rows(
+            connection, partitions[full_name], table, server.earlier_reads(full_name)
+        )
     for schema, name in foreign:
         server.limits.add(f"the foreign table {prefix}{schema}.{name} in {server.service}")
     for schema, name, last in connection.execute(_POSTGRES_SEQUENCES):  # only to find gaps
@@ -149,20 +170,34 @@ def _postgres_tables(server: ServerAccess, connection: Any, prefix: str) -> Tabl
     return tables
 
 
+def _read_postgres_rows(
+    connection: Any, sources: Sequence[str], table: TableRows, earlier: Sequence[TableRows]
+) -> None:
+    """``OFFSET 0`` keeps the server from encoding a row again for each use."""
+    texts = " UNION ALL ".join(
+        f"SELECT to_json(t.*)::text AS record FROM {source} t"  # noqa: S608 - the names are quoted
+        for source in sources
+    )
+    columns = (
+        "record, hashtextextended(record, 0) AS row_hash, octet_length(record) AS row_bytes"
+    )
+    hashed = f"SELECT {columns} FROM ({texts} OFFSET 0) texts"  # noqa: S608
+
+    def fetch(condition: str) -> dict[int, Sequence[Record]]:
+        joined = f"{BUCKET}, string_agg(record, chr(1))"  # JSON has no such character
+        query = f"SELECT {joined} FROM ({hashed}) hashed WHERE {condition} GROUP BY 1"  # noqa: S608
+        return {number: text.split("\x01") for number, text in connection.execute(query)}
+
+    with connection.transaction():
+        read_buckets(table, earlier, connection.execute(digests_query(hashed)), fetch)
+
+
+def _json_row(record: str) -> Row:
+    return _row(json.loads(record))
+
+
 def _row(values: Mapping[str, Any]) -> Row:
     return tuple((column, value_of(value)) for column, value in sorted(values.items()))
-
-
-def read_sql_table(cursor: Any, source: str, table: TableRows) -> None:
-    """Fill a table through a cursor of MySQL or SQLite. ``source`` is its quoted name."""
-    cursor.execute(f"SELECT * FROM {source} LIMIT {ROWS_MAX + 1}")  # noqa: S608
-    columns = [description[0] for description in cursor.description]
-    rows = cursor.fetchall()
-    if len(rows) > ROWS_MAX:
-        cursor.execute(f"SELECT count(*) FROM {source}")  # noqa: S608
-        table.keep_only_count(cursor.fetchone()[0])
-    else:
-        table.rows.update(tuple(zip(columns, map(value_of, row), strict=True)) for row in rows)
 
 
 def _read_mysql(server: ServerAccess) -> Tables:
@@ -175,7 +210,8 @@ def _read_mysql(server: ServerAccess) -> Tables:
         user=unquote(url.username or ""),
         password=unquote(url.password or ""),
         connect_timeout=_TIMEOUT_S,
-        read_timeout=_TIMEOUT_S,
+        read_timeout=_SCAN_TIMEOUT_S,
+        init_command=f"SET lock_wait_timeout = {_TIMEOUT_S}",
     )
     client: Command = (
         *("env", server.argument("password", "MYSQL_PWD=")),
@@ -184,6 +220,7 @@ def _read_mysql(server: ServerAccess) -> Tables:
     )
     tables = {}
     with connection, connection.cursor() as cursor:
+        cursor.execute("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
         cursor.execute(_MYSQL_TABLES)
         for schema, name, engine in cursor.fetchall():
             if engine and engine.upper() not in _MYSQL_LOCAL_ENGINES:
@@ -197,9 +234,43 @@ def _read_mysql(server: ServerAccess) -> Tables:
                 generated=frozenset(column for column, _, is_serial in columns if is_serial),
                 access=TableAccess("mysql", client, source),
             )
-            read_sql_table(cursor, source, table)
-            tables[TableName(server.service, f"{schema}.{name}", "row")] = table
+            full_name = TableName(server.service, f"{schema}.{name}", "row")
+            names = [quoted(column, "`") for column, _, _ in columns]
+            _read_mysql_rows(cursor, source, names, table, server.earlier_reads(full_name))
+            tables[full_name] = table
     return tables
+
+
+def _read_mysql_rows(
+    cursor: Any,
+    source: str,
+    columns: Sequence[str],
+    table: TableRows,
+    earlier: Sequence[TableRows],
+) -> None:
+    """A long value is hashed by itself, because a text over ``max_allowed_packet`` becomes NULL."""
+    values = [f"CAST({column} AS BINARY)" for column in columns]
+    parts = (
+        f"IF(LENGTH({each}) > 1000, SHA2({each}, 256), IFNULL(HEX({each}), 'NULL'))"
+        for each in values
+    )
+    header = zlib.crc32(",".join(columns).encode())
+    text = f"CONCAT_WS(',', {header}, {', '.join(parts)})"
+    row_hash = f"CAST(CONV(LEFT(SHA2({text}, 256), 15), 16, 10) AS UNSIGNED) AS row_hash"
+    row_bytes = " + ".join(f"IFNULL(LENGTH({each}), 0)" for each in values)
+
+    def fetch(condition: str) -> dict[int, list[Record]]:
+        selected = f"{row_hash}, {', '.join(columns)}"
+        cursor.execute(f"SELECT {selected} FROM {source} HAVING {condition}")  # noqa: S608
+        buckets = defaultdict[int, list[Record]](list)
+        for record in records_of(cursor):
+            (_, hashed), fields = record[0], record[1:]
+            buckets[hashed % BUCKETS].append(fields)
+        return buckets
+
+    hashed = f"SELECT {row_hash}, {row_bytes} AS row_bytes FROM {source} LIMIT {1 << 62}"  # noqa: S608
+    cursor.execute(digests_query(hashed))
+    read_buckets(table, earlier, cursor.fetchall(), fetch)
 
 
 def _read_redis(server: ServerAccess) -> Tables:
@@ -209,8 +280,8 @@ def _read_redis(server: ServerAccess) -> Tables:
     with redis.Redis.from_url(server.url, socket_timeout=_TIMEOUT_S) as client:
         keyspace: Any = client.info("keyspace")
     for database, sizes in keyspace.items():
-        if sizes["keys"] > ROWS_MAX:
-            raise CannotError(f"it has more than {ROWS_MAX:,} keys")
+        if sizes["keys"] > _REDIS_KEYS_MAX:
+            raise CannotError(f"it has more than {_REDIS_KEYS_MAX:,} keys")
         if sizes["expires"]:
             server.limits.add(f"the keys in {server.service} that expire")
         number = database.removeprefix("db")
@@ -293,14 +364,41 @@ def _read_mongodb(server: ServerAccess) -> Tables:
                     f"db.getSiblingDB({json.dumps(database)}).getCollection({json.dumps(name)})"
                 )
                 mongosh = ("mongosh", "--quiet", Argument(server.service), "--eval")
-                table = TableRows(key=("_id",), access=TableAccess("mongodb", mongosh, target))
-                documents = list(collection.find(limit=ROWS_MAX + 1))
-                if len(documents) > ROWS_MAX:
-                    table.keep_only_count(collection.count_documents({}))
-                else:
-                    table.rows.update(map(_row, documents))
+                access = TableAccess("mongodb", mongosh, target)
+                table = TableRows(key=("_id",), access=access, decode=_bson_row)
+                _read_documents(collection, table)
                 tables[TableName(server.service, f"{database}.{name}", "document")] = table
     return tables
+
+
+def _read_documents(collection: Any, table: TableRows) -> None:
+    """The server's own digest, ``dbHash``, would wait for every open transaction."""
+    records: list[bytes] = []
+    size = 0
+    with collection.find_raw_batches() as batches:
+        for batch in batches:
+            records += _documents_in(batch)
+            size += len(batch)
+            if len(records) > ROWS_MAX or size > BYTES_MAX:
+                table.keep_only_count(collection.count_documents({}), fingerprint=object())
+                return
+    table.rows.update(records)
+
+
+def _documents_in(batch: bytes) -> Iterator[bytes]:
+    """Each document begins with its length."""
+    start = 0
+    while start < len(batch):
+        end = start + int.from_bytes(batch[start : start + 4], "little")
+        yield batch[start:end]
+        start = end
+
+
+def _bson_row(record: bytes) -> Row:
+    import bson
+
+    dates = bson.DatetimeConversion.DATETIME_AUTO  # also those beyond Python's range
+    return _row(bson.decode(record, bson.CodecOptions(datetime_conversion=dates)))
 
 
 def _read_rabbitmq(server: ServerAccess) -> Tables:

@@ -2,21 +2,28 @@
 
 from __future__ import annotations
 
+import heapq
 import re
-from collections import Counter
+from collections import Counter, defaultdict
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 
 from splitbrain.campaigns.sweep.states.values import Opaque
 
-ROWS_MAX: Final = 10_000
-"""A larger table is only counted."""
+ROWS_MAX: Final = 2_000_000
+BYTES_MAX: Final = 500 << 20
+"""A table beyond either limit is only counted."""
+_SAMPLE_ROWS: Final = 20
 
 Value = str | int | float | bytes | Opaque | None
 Row = tuple[tuple[str, Value], ...]
 """Names of columns with their values. A row that is just one value has the column ""."""
+Record = Hashable
+"""A row as it was read. Most records never change, and are therefore never decoded."""
 
 
 class TableName(NamedTuple):
@@ -64,6 +71,19 @@ class TableAccess(NamedTuple):
     ending: Command = ()
 
 
+class BucketDigest(NamedTuple):
+    """Stands for the contents of a part of a table (see ``buckets``). ``size`` is in bytes."""
+
+    number: int
+    rows: int
+    size: int
+    hash_sum: int
+
+
+def _converted(record: Any) -> Row:
+    return tuple((column, value_of(value)) for column, value in record)
+
+
 @dataclass
 class TableRows:
     """The contents of a table.
@@ -72,18 +92,40 @@ class TableRows:
         key: the columns that identify a row, if there are any.
         generated: the columns that the server fills from a sequence.
         access: is None if a check cannot read the table.
-        is_counted: whether the values are unknown, so that all rows are empty.
+        decode: converts a record. By default, that has pairs of a column and a driver's value.
+        buckets: the same records by their digests, if the server computes those.
+        is_counted: whether the values are unknown.
     """
 
-    rows: Counter[Row] = field(default_factory=Counter)
+    rows: Counter[Record] = field(default_factory=Counter)
     key: tuple[str, ...] = ()
     generated: frozenset[str] = frozenset()
     access: TableAccess | None = None
+    decode: Callable[[Any], Row] = _converted
+    buckets: dict[BucketDigest, Sequence[Record]] = field(default_factory=dict)
     is_counted: bool = False
 
-    def keep_only_count(self, count: int) -> None:
-        self.rows = Counter({(): count})
+    def keep_only_count(self, count: int, fingerprint: Hashable) -> None:
+        """Two reads have equal fingerprints only if the table has not changed."""
+        self.rows = Counter({fingerprint: count})
         self.is_counted = True
+
+    def has_same_rows(self, other: TableRows) -> bool:
+        return self.rows is other.rows or self.rows.items() == other.rows.items()
+
+    @cached_property
+    def column_hashes(self) -> dict[str, int]:
+        """One for the values in each column. They are valid within one process."""
+        columns = defaultdict[str, set[Value]](set)
+        for record in self.rows:
+            for column, value in self.decode(record):
+                columns[column].add(value)
+        return {column: hash(frozenset(values)) for column, values in columns.items()}
+
+    @cached_property
+    def sample(self) -> list[Row]:
+        """A few rows, which are likely to be the same ones in a similar table."""
+        return list(map(self.decode, heapq.nsmallest(_SAMPLE_ROWS, self.rows, key=repr)))
 
 
 Tables = dict[TableName, TableRows]
@@ -102,13 +144,20 @@ def value_of(value: Any) -> Value:
             return value.decode()
         except UnicodeDecodeError:
             return value
-    if value is None or isinstance(value, str | int | float):
+    if value is None or isinstance(value, str | int | float | Opaque):
         return value
     text = str(value)
     try:
         return float(text)  # a decimal number
     except ValueError:
         return text
+
+
+def records_of(cursor: Any) -> Iterator[tuple[tuple[str, Any], ...]]:
+    """Yield the result of a query to MySQL or SQLite."""
+    columns = [description[0] for description in cursor.description]
+    for values in cursor:
+        yield tuple(zip(columns, values, strict=True))
 
 
 def quoted(identifier: str, quote: str = '"') -> str:

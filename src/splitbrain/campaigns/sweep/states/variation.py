@@ -245,18 +245,20 @@ class Variation:
 
         The samples of a large table may have different rows, so the hashes must also differ.
         """
-        beginnings = [
-            each.beginnings[name] for each in self._recordings if name in each.beginnings
-        ]
+        tables = (each.beginnings.get(name) for each in self._recordings)
+        beginnings = [table for table in tables if table and not table.is_counted]
+        if all(table.has_same_rows(beginnings[0]) for table in beginnings):
+            return set()
         samples = [
             [ChangedRow(1, fields_of(row)) for row in each.sample] for each in beginnings
         ]
-        patterns, _ = aligned(samples or [[]])
+        patterns, _ = aligned(samples)
         return {
             path
             for pattern in patterns
             for path, is_whole, _ in varying_fields(pattern.pattern)
-            if is_whole and len({each.hashes.get(str(path[0])) for each in beginnings}) > 1
+            if is_whole
+            and len({each.column_hashes.get(str(path[0])) for each in beginnings}) > 1
         }
 
     def varying(self, name: TableName) -> set[VaryingField]:
