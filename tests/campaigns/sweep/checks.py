@@ -67,6 +67,19 @@ def test_dismissed(sweep, cache):
     assert cache.llen("orders") >= 1
 
 
+@pytest.mark.sweep(fail_on="leads", controls=False)
+def test_uncompared(sweep, cache):
+    """The reply to a bulk update is lost, and its repetition doubles each score."""
+    cache.zadd("board", dict.fromkeys(map(str, range(1001)), 1))
+    sweep.act(lambda: retried(lambda: cache.zunionstore("board", {"board": 2})))
+    cache.set("done", 1)
+
+
+@pytest.mark.sweep(fail_on="leads", controls=False, dismiss=["cache:board"])
+def test_uncompared_but_dismissed(sweep, cache):
+    test_uncompared(sweep, cache)
+
+
 LOST_REPLIES = []
 
 

@@ -388,3 +388,15 @@ def test_a_write_that_moves_across_the_beginning_of_the_test_is_no_lead():
     seeded = {"plans": [{"name": "free"}], "orders": []}
     final = {"plans": [{"name": "free"}, {"name": "paid"}], "orders": [{"item": "tea"}]}
     assert compare([change_of(seeded, final)] * 2, change_of({}, final))[1] is None
+
+
+def test_data_that_may_hide_a_lead_is_named_unless_it_is_dismissed():
+    recording = outcome(NO_FAULTS, files_change({"index": b"\0a"}, {"index": b"\0b"}))
+    faulty = outcome(FAULT, StateChange(unread={"db": "timeout"}))
+
+    def uncompared(*patterns):
+        comparison = StateComparison([recording, faulty], Dismissals(patterns))
+        return list(map(str, comparison.uncompared()))
+
+    assert uncompared() == ["db:*", "web:index"]
+    assert not uncompared("db:*", "web:index")

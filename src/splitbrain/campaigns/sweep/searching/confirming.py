@@ -12,6 +12,7 @@ from typing import Final
 
 from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt
 from splitbrain.campaigns.sweep.calls import NO_FAULTS, AttemptSchedule
+from splitbrain.campaigns.sweep.remarks import Reason
 from splitbrain.campaigns.sweep.searching.controls import ControlAttempts
 from splitbrain.campaigns.sweep.searching.trials import Attempts, SweepTrials
 from splitbrain.campaigns.sweep.settings import DOUBLE, LEADS
@@ -92,6 +93,7 @@ class LeadExaminer:
         trials = self._trials
         if not (trials.settings.compare and trials.has_states) or trials.findings.failure:
             return
+        self._report_uncompared()
         try:
             leads = yield from self._confirm()
             trials.findings.confirmed_lead = next(
@@ -101,6 +103,16 @@ class LeadExaminer:
                 yield from self._derive_checks(leads)
         except _Failed:
             return
+
+    def _report_uncompared(self) -> None:
+        """If a lead would fail the test, its absence counts only where the data was compared."""
+        trials = self._trials
+        if not {LEADS, DOUBLE}.intersection(trials.settings.fail_on):
+            return
+        for name, text in trials.comparison().uncompared().items():
+            advice = f"assert that data in a check, and add '{name}' to dismiss (--dismiss)"
+            reason = Reason("vacuous", f"splitbrain could not compare {text}", advice)
+            trials.findings.gaps.append(reason)
 
     def _confirm(self) -> Attempts[list[ExaminedLead]]:
         """A new recording first dispels most differences that a clock or chance has caused.

@@ -21,6 +21,7 @@ from splitbrain.campaigns.sweep.states.tables import (
     TableName,
     TableRows,
     Tables,
+    all_tables,
 )
 from splitbrain.campaigns.sweep.states.values import Opaque, Tree, parsed
 
@@ -73,7 +74,8 @@ class StateChange:
     Attributes:
         unread: why the data of a service is unknown.
         limits: what else could not be compared, as texts for the verdict.
-        uncompared: the tables among those that have changed, or may have.
+        uncompared: those of the texts that are about a change, by its table.
+        unsupported: the servers of a kind that has no reader.
         writers: the services that have made a possible write.
         sizes: the final number of rows in each table that was read.
         beginnings: its initial contents. Only those of recordings are needed.
@@ -83,6 +85,7 @@ class StateChange:
     unread: dict[str, str] = field(default_factory=dict)
     limits: set[str] = field(default_factory=set)
     uncompared: dict[TableName, str] = field(default_factory=dict)
+    unsupported: set[str] = field(default_factory=set)
     writers: set[str] = field(default_factory=set)
     sizes: Counter[TableName] = field(default_factory=Counter)
     beginnings: dict[TableName, TableRows] = field(default_factory=dict)
@@ -95,11 +98,15 @@ class StateChange:
             if not old.has_same_rows(new):
                 change = _table_change(old, new)
                 if old.is_counted or new.is_counted:
-                    self.uncompared[name] = f"the values in {name}, which is too large"
+                    self.omit(name, f"the values in {name}, which is too large")
                 elif change.is_counted and name.unit != "message":
-                    self.uncompared[name] = f"the values in {name}, where too many rows changed"
+                    self.omit(name, f"the values in {name}, where too many rows changed")
                 self.add(name, change)
-        self.limits.update(self.uncompared.values())
+
+    def omit(self, name: TableName, text: str) -> None:
+        """Record a change that cannot be compared."""
+        self.uncompared[name] = text
+        self.limits.add(text)
 
     def add(self, name: TableName, change: TableChange) -> None:
         """One name can stand for the tables of several nodes or files."""
@@ -121,7 +128,10 @@ class StateChange:
             if not call.has_effect:
                 continue
             request = call.name, call.request_digests
-            if call.protocol not in ("http", "grpc") or request in idempotent:
+            is_countable = call.protocol in ("http", "grpc")
+            if call.name.callee in self.unsupported and not is_countable:
+                self.omit(all_tables(call.name.callee), unsupported_text(call.name.callee))
+            if not is_countable or request in idempotent:
                 continue
             if call.details.is_idempotent:
                 idempotent.add(request)
@@ -130,6 +140,10 @@ class StateChange:
             table = self.tables.setdefault(name, TableChange())
             table.rows.append(ChangedRow(1, {"": Opaque("request", words)}))
             table.growth += 1
+
+
+def unsupported_text(service: str) -> str:
+    return f"the data in {service}, a kind of server that splitbrain cannot read"
 
 
 def _table_change(before: TableRows, after: TableRows) -> TableChange:

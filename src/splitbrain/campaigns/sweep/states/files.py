@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
+from splitbrain.campaigns.sweep.states.changes import StateChange
 from splitbrain.campaigns.sweep.states.tables import (
     Argument,
     Record,
@@ -41,10 +42,10 @@ Files = Mapping[str, bytes]
 """The contents of each path."""
 
 
-def changed_files(
-    service: str, before: Files, after: Files, directory: str
-) -> tuple[Tables, Tables, set[str]]:
-    """Return the tables of the files that differ, before and after, and what they leave out.
+def add_changed_files(
+    change: StateChange, service: str, before: Files, after: Files, directory: str
+) -> None:
+    """Compare the tables of the files that differ.
 
     The changes within a binary file are left out, because the same data can have many layouts.
 
@@ -56,7 +57,6 @@ def changed_files(
     """
     old: Tables = {}
     new: Tables = {}
-    limits = set[str]()
     for path in _changed_paths(before, after):
         name = FileNames().mask(path)
         access = (
@@ -71,7 +71,7 @@ def changed_files(
                 for table_name, table in _sqlite_tables(files, path, client):
                     full_name = TableName(service, f"{name}/{table_name}", "row")
                     if table is None:
-                        limits.add(f"the virtual table {full_name}")
+                        change.limits.add(f"the virtual table {full_name}")
                     else:
                         _add(tables, full_name, table)
                 continue
@@ -92,12 +92,13 @@ def changed_files(
                     value = Opaque("text")
             elif path in before and path in after:
                 value = Opaque("binary")
-                limits.add(f"the contents of the binary file {service}:{name}")
+                text = f"the contents of the binary file {service}:{name}"
+                change.omit(TableName(service, name, "file"), text)
             else:
                 value = contents
             file = TableRows(Counter([(("path", path), ("", value))]), ("path",), access=access)
             _add(tables, TableName(service, name, "file"), file)
-    return old, new, limits
+    change.add_tables(old, new)
 
 
 def _changed_paths(before: Files, after: Files) -> list[str]:

@@ -20,7 +20,7 @@ from splitbrain.campaigns.sweep.states.naming import (
     with_masked_names,
     without_temporary_files,
 )
-from splitbrain.campaigns.sweep.states.tables import Command, TableName
+from splitbrain.campaigns.sweep.states.tables import Command, TableName, all_tables
 from splitbrain.campaigns.sweep.states.variation import (
     NOTHING,
     Dismissals,
@@ -102,6 +102,7 @@ class StateComparison:
         names = Counter(name for each in recordings for name in each.change.tables)
         self._stable_names = {name for name, number in names.items() if number > 1}
         self._outcomes = outcomes
+        self._dismissals = dismissals
         self._once = _Reference(NO_FAULTS, recordings[-1].acknowledged)
         groups: dict[_Reference, list[StateChange]] = {self._once: []}
         for outcome in outcomes:
@@ -127,6 +128,18 @@ class StateComparison:
         """Return the tables in which the absence of the test's changes would be noticed."""
         absences = differences(self.variation, NOTHING.sample, self.variation.once)
         return sorted({difference.table for difference in absences})
+
+    def uncompared(self) -> dict[TableName, str]:
+        """Describe the data that may hide a lead, unless it is dismissed."""
+        texts: dict[TableName, str] = {}
+        for outcome in self._outcomes:
+            if _is_reference(outcome) or _is_compared(outcome):
+                texts |= outcome.change.uncompared
+                for service, reason in outcome.change.unread.items():
+                    texts[all_tables(service)] = f"the data of {service} ({reason})"
+        return {
+            name: texts[name] for name in sorted(texts) if not self._dismissals.includes(name)
+        }
 
     def traces(self, outcome: AttemptOutcome) -> list[StateDifference]:
         """Return how an attempt differs from a recording."""

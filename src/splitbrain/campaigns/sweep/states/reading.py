@@ -13,8 +13,8 @@ from weakref import WeakKeyDictionary
 
 from splitbrain.campaigns.sweep.applications.application import ProgramFiles, SweptApplication
 from splitbrain.campaigns.sweep.calls import CLIENT
-from splitbrain.campaigns.sweep.states.changes import StateChange
-from splitbrain.campaigns.sweep.states.files import changed_files
+from splitbrain.campaigns.sweep.states.changes import StateChange, unsupported_text
+from splitbrain.campaigns.sweep.states.files import add_changed_files
 from splitbrain.campaigns.sweep.states.servers import READERS, ServerAccess
 from splitbrain.campaigns.sweep.states.tables import Tables
 from splitbrain.env.install_hints import install_hint
@@ -30,12 +30,14 @@ class ApplicationState:
     Attributes:
         files: by the service and its node.
         unread: why the data of a service is unknown.
+        unsupported: the servers of a kind that has no reader.
         limits: what else is unknown, as texts for the verdict.
     """
 
     tables: Tables = field(default_factory=dict)
     files: dict[tuple[str, str], ProgramFiles] = field(default_factory=dict)
     unread: dict[str, str] = field(default_factory=dict)
+    unsupported: set[str] = field(default_factory=set)
     limits: set[str] = field(default_factory=set)
 
 
@@ -49,9 +51,7 @@ async def read_state(
     async def read_server(service: str, url: str) -> None:
         reader = READERS.get(urlsplit(url).scheme)
         if reader is None:
-            state.limits.add(
-                f"the data in {service}, a kind of server that splitbrain cannot read"
-            )
+            state.unsupported.add(service)
             return
         try:
             tables = await asyncio.to_thread(
@@ -93,18 +93,15 @@ def _reason(error: Exception) -> str:
 
 def change_between(before: ApplicationState, after: ApplicationState) -> StateChange:
     """Compare two states of one attempt. This blocks."""
-    change = StateChange(unread=before.unread | after.unread)
+    change = StateChange(unread=before.unread | after.unread, unsupported=after.unsupported)
     change.add_tables(before.tables, after.tables)
-    change.limits |= before.limits | after.limits
+    change.limits |= (
+        before.limits | after.limits | set(map(unsupported_text, after.unsupported))
+    )
     for service, node in sorted(before.files.keys() & after.files.keys()):
         old, new = before.files[service, node], after.files[service, node]
         try:
-            old_tables, new_tables, limits = changed_files(
-                service, old.contents, new.contents, new.placeholder
-            )
+            add_changed_files(change, service, old.contents, new.contents, new.placeholder)
         except sqlite3.Error as error:
             change.unread[service] = f"SQLite reported: {error}"
-            continue
-        change.add_tables(old_tables, new_tables)
-        change.limits |= limits
     return change

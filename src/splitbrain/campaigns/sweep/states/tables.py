@@ -43,6 +43,11 @@ class TableName(NamedTuple):
         return f"{self.service}:{self.name}"
 
 
+def all_tables(service: str) -> TableName:
+    """Return the name that dismisses all data of a service."""
+    return TableName(service, "*", "row")
+
+
 class Argument(NamedTuple):
     """A word of a command that contains the value of a placeholder."""
 
