@@ -67,6 +67,12 @@ def test_dismissed(sweep, cache):
     assert cache.llen("orders") >= 1
 
 
+@pytest.mark.sweep(dismiss=["logins"])
+def test_ignores_what_is_dismissed(sweep, cache):
+    order = sweep.act(lambda: cache.rpush("logins", "ann") and cache.sadd("orders", "tea"))
+    assert cache.scard("orders") == 1 or not order.ok
+
+
 @pytest.mark.sweep(fail_on="leads", controls=False)
 def test_uncompared(sweep, cache):
     """The reply to a bulk update is lost, and its repetition doubles each score."""

@@ -51,6 +51,7 @@ def test_a_verdict_states_what_the_check_notices_and_what_it_overlooked(tmp_path
         "overlooks_a_duplicate": f"VALID: [^\n]*\n  lead +1. duplicate: {DUPLICATE}.*missed a repeated",
         "strict": f"failure INVALID: {DUPLICATE}, after a lost reply at client -> cache RPUSH orders",
         "dismissed": "VALID: .*nothing that changed matched dismiss 'absent'",
+        "ignores_what_is_dismissed": "VALID: (?!.*check missed).*noticed a skipped action",
         "uncompared": "failure UNKNOWN: splitbrain could not compare the values in cache:board",
         "uncompared_but_dismissed": "VALID: ",
         "unrepeatable": f"failure UNKNOWN: .*{DUPLICATE}.*has not been confirmed by a repetition",

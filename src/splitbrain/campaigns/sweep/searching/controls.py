@@ -21,9 +21,7 @@ from splitbrain.campaigns.sweep.calls import (
 )
 from splitbrain.campaigns.sweep.remarks import Remark
 from splitbrain.campaigns.sweep.searching.trials import Attempts, SweepOutOfTime, SweepTrials
-from splitbrain.campaigns.sweep.states.leads import StateComparison
 from splitbrain.campaigns.sweep.states.tables import Command
-from splitbrain.campaigns.sweep.states.variation import Dismissals
 from splitbrain.results.sweeps import ControlRecord, ControlResult
 from splitbrain.results.text import plural
 from splitbrain.results.verdict_layout import Label
@@ -92,18 +90,21 @@ class ControlAttempts:
         """Decide whether the check has noticed damage. Damage without a trace does not count.
 
         A skipped action has left a trace if the state differs, or if it would have written to data
-        that cannot be compared.
+        that cannot be compared. Dismissed data shows no trace.
         """
         if trace is None or trace.outcome is None:
             return ControlRecord(damage=damage, result="inconclusive")
-        traces = StateComparison(self._trials.outcomes, Dismissals(())).traces(trace.outcome)
+        comparison = self._trials.comparison()
+        traces = comparison.traces(trace.outcome)
         control, change = trace.schedule.control, trace.outcome.change
         is_skip = control is not None and control.kind == "skip"
         # The writes of a skipped action are missing, even if their data cannot be compared.
         programs = self._trials.application.programs
         stores = any(call.target not in programs for call in self._trials.habits.writes)
         is_only_action = len(trace.outcome.acknowledged) == 1
-        is_incomplete = bool(change.unread or change.limits)
+        # A limit may name no table, so any dismissal may cover it.
+        has_limit = bool(change.limits) and not self._trials.settings.dismiss
+        is_incomplete = has_limit or bool(comparison.uncompared())
         result: ControlResult
         if trace.check != "passed":
             result = "noticed" if trace.check == "failed" else "inconclusive"
