@@ -112,3 +112,43 @@ def test_the_changed_document_of_a_large_collection_is_found(with_service):
         assert changed_rows(reads.change(), "_id", "cents") == [(-1, 7, 0.5), (1, 7, 0.75)]
 
     with_service("mongodb", in_thread(body))
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize(
+    ("system", "kind", "old", "new"),
+    [
+        ("postgres", "numeric", "1.000000000000000001", "1.000000000000000002"),
+        ("mariadb", "point", "POINT(1, 2)", "POINT(1, 3)"),
+        (  # before MySQL 9, the type is only a blob
+            "oracle-mysql",
+            "/*!90000 vector(2), other */ blob",
+            "x'0000803f00000040'",
+            "x'0000803f00004040'",
+        ),
+    ],
+)
+def test_a_column_of_any_type_is_compared(with_service, system, kind, old, new):
+    def body(url):
+        execute(url, "CREATE SCHEMA shop", f"CREATE TABLE shop.items (item {kind})")
+        execute(url, f"INSERT INTO shop.items (item) VALUES ({old})")
+        reads = Reads(url)
+        execute(url, f"UPDATE shop.items SET item = {new}")
+        assert changed_rows(reads.change()) == [(-1,), (1,)]
+
+    with_service(system, in_thread(body))
+
+
+def test_a_key_of_a_type_without_a_command_is_compared_as_bytes(with_service, monkeypatch):
+    redis = pytest.importorskip("redis")
+    monkeypatch.delitem(servers._REDIS_COMMANDS, b"list")  # older servers have no other type
+
+    def body(url):
+        with redis.from_url(url) as client:
+            client.rpush("log", "x")
+            reads = Reads(url)
+            assert not reads.change().tables
+            client.rpush("log", "x")
+        assert changed_rows(reads.change(), "key") == [(-1, "log"), (1, "log")]
+
+    with_service("redis", in_thread(body))

@@ -29,6 +29,7 @@ from splitbrain.campaigns.sweep.states.tables import (
     TableName,
     TableRows,
     Tables,
+    decimal_value,
     glob_of,
     quoted,
     records_of,
@@ -67,7 +68,8 @@ _MYSQL_OWN: Final = """table_schema NOT LIKE 'splitbrain_saved%'
     AND table_schema NOT IN ('information_schema', 'performance_schema', 'mysql', 'sys')"""
 _MYSQL_TABLES: Final = f"""SELECT table_schema, table_name, engine FROM information_schema.tables
     WHERE table_type IN ('BASE TABLE', 'SYSTEM VERSIONED') AND {_MYSQL_OWN}"""  # noqa: S608
-_MYSQL_KEYS: Final = """SELECT column_name, column_key = 'PRI', extra LIKE '%%auto_increment%%'
+_MYSQL_COLUMNS: Final = """SELECT column_name, column_key = 'PRI', extra LIKE '%%auto_increment%%',
+    character_set_name IS NOT NULL OR numeric_precision IS NOT NULL
     FROM information_schema.columns WHERE table_schema = %s AND table_name = %s
     ORDER BY ordinal_position"""
 _MYSQL_LOCAL_ENGINES: Final = (
@@ -84,6 +86,8 @@ _REDIS_COMMANDS: Final[Mapping[bytes, tuple[tuple[Any, ...], tuple[str, ...]]]] 
     b"stream": (("XRANGE", "-", "+"), ()),
 }
 """For each type of key, the command that reads its entries, and the columns that identify one."""
+_REDIS_DUMP: Final = (("DUMP",), ("key",))
+"""A key of any other type is one entry, which has its serialized value."""
 _NEVER_EXPIRES: Final = -1
 
 
@@ -193,11 +197,28 @@ def _read_postgres_rows(
 
 
 def _json_row(record: str) -> Row:
-    return _row(json.loads(record))
+    return _row(json.loads(record, parse_float=decimal_value))
 
 
 def _row(values: Mapping[str, Any]) -> Row:
     return tuple((column, value_of(value)) for column, value in sorted(values.items()))
+
+
+class _MysqlColumn(NamedTuple):
+    name: str
+    is_key: bool
+    is_serial: bool
+    is_text_or_number: bool
+
+    @property
+    def as_bytes(self) -> str:
+        return f"CAST({quoted(self.name, '`')} AS BINARY)"
+
+    @property
+    def selection(self) -> str:
+        """The driver may not know any other type."""
+        name = quoted(self.name, "`")
+        return name if self.is_text_or_number else f"{self.as_bytes} AS {name}"
 
 
 def _read_mysql(server: ServerAccess) -> Tables:
@@ -227,16 +248,15 @@ def _read_mysql(server: ServerAccess) -> Tables:
                 server.limits.add(f"the {engine} table {schema}.{name} in {server.service}")
                 continue
             source = f"{quoted(schema, '`')}.{quoted(name, '`')}"
-            cursor.execute(_MYSQL_KEYS, (schema, name))
-            columns = cursor.fetchall()
+            cursor.execute(_MYSQL_COLUMNS, (schema, name))
+            columns = [_MysqlColumn(*row) for row in cursor]
             table = TableRows(
-                key=tuple(column for column, is_key, _ in columns if is_key),
-                generated=frozenset(column for column, _, is_serial in columns if is_serial),
+                key=tuple(column.name for column in columns if column.is_key),
+                generated=frozenset(column.name for column in columns if column.is_serial),
                 access=TableAccess("mysql", client, source),
             )
             full_name = TableName(server.service, f"{schema}.{name}", "row")
-            names = [quoted(column, "`") for column, _, _ in columns]
-            _read_mysql_rows(cursor, source, names, table, server.earlier_reads(full_name))
+            _read_mysql_rows(cursor, source, columns, table, server.earlier_reads(full_name))
             tables[full_name] = table
     return tables
 
@@ -244,23 +264,23 @@ def _read_mysql(server: ServerAccess) -> Tables:
 def _read_mysql_rows(
     cursor: Any,
     source: str,
-    columns: Sequence[str],
+    columns: Sequence[_MysqlColumn],
     table: TableRows,
     earlier: Sequence[TableRows],
 ) -> None:
     """A long value is hashed by itself, because a text over ``max_allowed_packet`` becomes NULL."""
-    values = [f"CAST({column} AS BINARY)" for column in columns]
+    values = [column.as_bytes for column in columns]
     parts = (
         f"IF(LENGTH({each}) > 1000, SHA2({each}, 256), IFNULL(HEX({each}), 'NULL'))"
         for each in values
     )
-    header = zlib.crc32(",".join(columns).encode())
+    header = zlib.crc32(",".join(values).encode())
     text = f"CONCAT_WS(',', {header}, {', '.join(parts)})"
     row_hash = f"CAST(CONV(LEFT(SHA2({text}, 256), 15), 16, 10) AS UNSIGNED) AS row_hash"
     row_bytes = " + ".join(f"IFNULL(LENGTH({each}), 0)" for each in values)
 
     def fetch(condition: str) -> dict[int, list[Record]]:
-        selected = f"{row_hash}, {', '.join(columns)}"
+        selected = ", ".join([row_hash, *(column.selection for column in columns)])
         cursor.execute(f"SELECT {selected} FROM {source} HAVING {condition}")  # noqa: S608
         buckets = defaultdict[int, list[Record]](list)
         for record in records_of(cursor):
@@ -293,11 +313,13 @@ def _read_redis(server: ServerAccess) -> Tables:
             for key, kind, contents in _lasting_keys(client):
                 masked = mask_key(key[:NAME_BYTES_MAX])
                 label = masked if number == "0" else f"{number}/{masked}"
-                _, key_columns = _REDIS_COMMANDS[kind]
+                _, key_columns = _REDIS_COMMANDS.get(kind, _REDIS_DUMP)
                 access = TableAccess("redis", redis_cli, glob_of(masked), kind.decode())
                 table = tables.setdefault(
                     TableName(server.service, label, "entry"),
-                    TableRows(key=key_columns, access=access),
+                    TableRows(
+                        key=key_columns, access=access if kind in _REDIS_COMMANDS else None
+                    ),
                 )
                 if table.key != key_columns:  # the name stands for keys of several types
                     table.key = ()
@@ -316,10 +338,10 @@ def _lasting_keys(client: Any) -> Iterator[tuple[bytes, bytes, Any]]:
     lasting = [
         (key, kind)
         for key, kind, ttl in zip(keys, replies[::2], replies[1::2], strict=True)
-        if ttl == _NEVER_EXPIRES and kind in _REDIS_COMMANDS
+        if ttl == _NEVER_EXPIRES
     ]
     for key, kind in lasting:
-        (command, *arguments), _ = _REDIS_COMMANDS[kind]
+        (command, *arguments), _ = _REDIS_COMMANDS.get(kind, _REDIS_DUMP)
         pipeline.execute_command(command, key, *arguments)
     for (key, kind), contents in zip(lasting, pipeline.execute(), strict=True):
         if contents or contents == b"":  # it may have just been deleted
@@ -327,7 +349,7 @@ def _lasting_keys(client: Any) -> Iterator[tuple[bytes, bytes, Any]]:
 
 
 def _entries(kind: bytes, contents: Any) -> list[Row]:
-    if kind == b"string":
+    if kind == b"string" or kind not in _REDIS_COMMANDS:
         return [(("", value_of(contents)),)]
     if kind == b"hash":
         return [_row({"field": name, "value": value}) for name, value in contents.items()]

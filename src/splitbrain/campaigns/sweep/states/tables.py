@@ -7,6 +7,7 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from dataclasses import dataclass, field
+from decimal import Decimal, InvalidOperation
 from functools import cached_property
 from typing import Any, Final, Literal, NamedTuple
 
@@ -151,10 +152,19 @@ def value_of(value: Any) -> Value:
             return value
     if value is None or isinstance(value, str | int | float | Opaque):
         return value
-    text = str(value)
+    return decimal_value(str(value))
+
+
+def decimal_value(text: str) -> float | str:
+    """Return a number, unless a text is none or has more digits than a float can hold.
+
+    >>> decimal_value("10.50"), decimal_value("1.000000000000000001"), decimal_value("12:00")
+    (10.5, '1.000000000000000001', '12:00')
+    """
     try:
-        return float(text)  # a decimal number
-    except ValueError:
+        number = float(text)
+        return number if Decimal(repr(number)) == Decimal(text) else text
+    except (ValueError, InvalidOperation):
         return text
 
 
