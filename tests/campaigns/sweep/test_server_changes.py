@@ -130,10 +130,10 @@ def test_the_changed_document_of_a_large_collection_is_found(with_service):
 )
 def test_a_column_of_any_type_is_compared(with_service, system, kind, old, new):
     def body(url):
-        execute(url, "CREATE SCHEMA shop", f"CREATE TABLE shop.items (item {kind})")
-        execute(url, f"INSERT INTO shop.items (item) VALUES ({old})")
+        execute(url, "CREATE SCHEMA shop", f"CREATE TABLE shop.items (row_hash {kind})")
+        execute(url, f"INSERT INTO shop.items (row_hash) VALUES ({old})")
         reads = Reads(url)
-        execute(url, f"UPDATE shop.items SET item = {new}")
+        execute(url, f"UPDATE shop.items SET row_hash = {new}")
         assert changed_rows(reads.change()) == [(-1,), (1,)]
 
     with_service(system, in_thread(body))

@@ -19,14 +19,16 @@ from splitbrain.campaigns.sweep.states.tables import (
     TableRows,
 )
 
+HASH: Final = "splitbrain_hash"
+"""The column with a row's hash, which must not have the name of another."""
 BUCKETS: Final = 64
-BUCKET: Final = f"row_hash & {BUCKETS - 1}"
+BUCKET: Final = f"{HASH} & {BUCKETS - 1}"
 """The number of a row's bucket, in the SQL of PostgreSQL and MySQL."""
 
 
 def digests_query(hashed_rows: str) -> str:
-    """Return the query for a table's digests, given one for ``row_hash`` and ``row_bytes``."""
-    digest = f"{BUCKET}, count(*), sum(row_bytes), sum(row_hash)"
+    """Return the query for a table's digests, given one for ``HASH`` and ``row_bytes``."""
+    digest = f"{BUCKET}, count(*), sum(row_bytes), sum({HASH})"
     return f"SELECT {digest} FROM ({hashed_rows}) hashed GROUP BY 1"  # noqa: S608
 
 
@@ -40,7 +42,7 @@ def read_buckets(
 
     Args:
         digest_rows: the result of ``digests_query``.
-        fetch: returns the records of each bucket that meets a condition on ``row_hash``.
+        fetch: returns the records of each bucket that meets a condition on ``HASH``.
     """
     digests = {BucketDigest(*map(int, row)) for row in digest_rows}
     count = sum(digest.rows for digest in digests)

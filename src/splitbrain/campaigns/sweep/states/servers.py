@@ -15,6 +15,7 @@ from splitbrain.campaigns.sweep.observing.views import POSTGRES_DATABASES
 from splitbrain.campaigns.sweep.states.buckets import (
     BUCKET,
     BUCKETS,
+    HASH,
     digests_query,
     read_buckets,
 )
@@ -183,7 +184,7 @@ def _read_postgres_rows(
         for source in sources
     )
     columns = (
-        "record, hashtextextended(record, 0) AS row_hash, octet_length(record) AS row_bytes"
+        f"record, hashtextextended(record, 0) AS {HASH}, octet_length(record) AS row_bytes"
     )
     hashed = f"SELECT {columns} FROM ({texts} OFFSET 0) texts"  # noqa: S608
 
@@ -276,7 +277,7 @@ def _read_mysql_rows(
     )
     header = zlib.crc32(",".join(values).encode())
     text = f"CONCAT_WS(',', {header}, {', '.join(parts)})"
-    row_hash = f"CAST(CONV(LEFT(SHA2({text}, 256), 15), 16, 10) AS UNSIGNED) AS row_hash"
+    row_hash = f"CAST(CONV(LEFT(SHA2({text}, 256), 15), 16, 10) AS UNSIGNED) AS {HASH}"
     row_bytes = " + ".join(f"IFNULL(LENGTH({each}), 0)" for each in values)
 
     def fetch(condition: str) -> dict[int, list[Record]]:
@@ -288,6 +289,7 @@ def _read_mysql_rows(
             buckets[hashed % BUCKETS].append(fields)
         return buckets
 
+    # The limit keeps the server from hashing a row again for each use.
     hashed = f"SELECT {row_hash}, {row_bytes} AS row_bytes FROM {source} LIMIT {1 << 62}"  # noqa: S608
     cursor.execute(digests_query(hashed))
     read_buckets(table, earlier, cursor.fetchall(), fetch)
