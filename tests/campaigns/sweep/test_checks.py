@@ -14,6 +14,9 @@ from tests.campaigns.sweep.test_command import CLIENT, SERVICES
 from tests.campaigns.sweep.test_sweeps import execute, require
 
 pytestmark = pytest.mark.processes
+needs_redis = pytest.mark.skipif(
+    not find_program("redis-server"), reason="requires Redis: apt install redis-server"
+)
 DUPLICATE = "`orders` in cache gained 2 entries instead of 1"
 RETRY = ("--nemesis=lost-reply", "--no-double")
 STARTERS = {
@@ -36,9 +39,7 @@ STARTERS = {
 """The programs that each case of ``stores.py`` requires, its flags, and a row of its lead."""
 
 
-@pytest.mark.skipif(
-    not find_program("redis-server"), reason="requires Redis: apt install redis-server"
-)
+@needs_redis
 def test_a_verdict_states_what_the_check_notices_and_what_it_overlooked(tmp_path, monkeypatch):
     shutil.copy(Path(__file__).with_name("checks.py"), tmp_path)
     monkeypatch.setenv("GITHUB_STEP_SUMMARY", str(tmp_path / "summary.md"))
@@ -51,9 +52,6 @@ def test_a_verdict_states_what_the_check_notices_and_what_it_overlooked(tmp_path
         "overlooks_a_duplicate": f"VALID: [^\n]*\n  lead +1. duplicate: {DUPLICATE}.*missed a repeated",
         "strict": f"failure INVALID: {DUPLICATE}, after a lost reply at client -> cache RPUSH orders",
         "dismissed": "VALID: .*nothing that changed matched dismiss 'absent'",
-        "ignores_what_is_dismissed": "VALID: (?!.*check missed).*noticed a skipped action",
-        "uncompared": "failure UNKNOWN: splitbrain could not compare the values in cache:board",
-        "uncompared_but_dismissed": "VALID: ",
         "unrepeatable": f"failure UNKNOWN: .*{DUPLICATE}.*has not been confirmed by a repetition",
         "lost_update": r"VALID: .*`visits` in cache changed by \+1 instead of \+2,\s+when the action",
         "score": r"VALID: .*`board.score` in cache changed by \+10 .*the keys in cache that expire",
@@ -84,6 +82,17 @@ def test_a_verdict_states_what_the_check_notices_and_what_it_overlooked(tmp_path
     repeat = re.search("to repeat lead 1.*?: (.*)", texts["lost_update"])[1]
     summary = execute(tmp_path, *shlex.split(repeat)).stdout
     assert "splitbrain: checks.py::test_lost_update: 1 lead, such as: `visits`" in summary
+
+
+@needs_redis
+def test_uncompared_data_prevents_a_pass_and_dismissed_data_counts_for_nothing(tmp_path):
+    shutil.copy(Path(__file__).with_name("checks.py"), tmp_path)
+    expected = {
+        "ignores_what_is_dismissed": "VALID: (?!.*check missed).*noticed a skipped action",
+        "uncompared": "failure UNKNOWN: splitbrain could not compare the values in cache:board",
+        "uncompared_but_dismissed": "VALID: ",
+    }
+    require(tmp_path, expected, file="checks.py")
 
 
 @pytest.mark.parametrize(("bug", "leads"), [("", 0), ("no-key", 1)])
