@@ -132,7 +132,7 @@ def test_a_bug_is_found_by_any_route_and_giving_up_is_none(project):
 
 
 SHOP = """
-import contextlib, threading, warnings, redis
+import contextlib, threading, uuid, warnings, redis
 
 client = redis.Redis(connection_pool=redis.ConnectionPool())
 
@@ -147,6 +147,12 @@ def save_order():
     warnings.warn("old", DeprecationWarning)
     with contextlib.suppress():
         put("order")
+
+def import_all():
+    client.delete("orders")
+    for _ in range(2):
+        with contextlib.suppress(redis.ConnectionError):
+            return client.hset("orders", mapping=dict.fromkeys(range(2000), uuid.uuid4().hex))
 
 def notify():
     thread = threading.Thread(target=client.set, args=("notified", 1))
@@ -171,6 +177,10 @@ def test_order():
 @pytest.mark.background
 def test_notification():
     shop.notify().join()
+
+@pytest.mark.background
+def test_import():
+    shop.import_all()
 """
 SHOP_CONFIGURATION = """
 [pytest]
@@ -215,10 +225,19 @@ def test_the_configuration_applies_if_the_servers_are_in_a_parent_directory(shop
 
 @needs_redis
 @pytest.mark.processes
-def test_a_write_without_a_fault_makes_the_verdict_unknown(shop):
-    done = execute(shop, "pytest", "--splitbrain-sweep=redis", "-m", "", "-k", "not visit")
+@pytest.mark.parametrize(
+    ("test", "reason"),
+    [
+        ("notification", "SET in test_shop.py::test_notification got no fault"),
+        pytest.param("import", "the data could not be compared", marks=pytest.mark.deep),
+    ],
+)
+def test_a_write_that_was_not_tested_makes_the_verdict_unknown(shop, test, reason):
+    done = execute(
+        shop, "pytest", "--splitbrain-sweep=redis", "-m", "", "-k", f"order or {test}"
+    )
     assert done.returncode == 3
-    assert "SET in test_shop.py::test_notification got no fault" in done.stdout
+    assert reason in done.stdout
 
 
 @needs_redis

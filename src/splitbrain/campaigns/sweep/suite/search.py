@@ -39,8 +39,11 @@ _REACHES_MAX: Final = 3
 """The number of tests that are tried until one repeats a call."""
 _FURTHER_TESTS_MAX: Final = 20
 
-JobResult = Literal["passed", "reported", "failed", "unconfirmed", "obscured", "missed"]
-"""``obscured`` means that the test could not check the result, because its own calls then failed."""
+JobResult = Literal[
+    "passed", "reported", "failed", "unconfirmed", "obscured", "uncompared", "missed"
+]
+"""``obscured`` means that the test could not check the result, because its own calls then failed.
+``uncompared`` means that it has passed, but that the data which it has changed could not be compared."""
 
 
 class Failure(NamedTuple):
@@ -216,7 +219,7 @@ class SuiteSearch:
             elif reach.test not in self._dependent:
                 own_result = self._try(job, reach)
                 result = result if own_result == "missed" else own_result
-            if result not in ("missed", "obscured"):
+            if result not in ("missed", "obscured", "uncompared"):
                 break
         self.results.jobs[job] = result
         self.plan.finish(job)
@@ -316,10 +319,9 @@ class SuiteSearch:
             comparison = StateComparison(outcomes, self._dismissals)
             faulty = [each for each in outcomes if each.schedule != NO_FAULTS]
             deviations = list(filter(None, map(comparison.deviation, faulty)))
-            if len(deviations) < len(faulty) or not all(
-                map(deviations[0].resembles, deviations)
-            ):
-                return "passed"
+            is_lead = len(deviations) == len(faulty)
+            if not (is_lead and all(map(deviations[0].resembles, deviations))):
+                return "uncompared" if comparison.uncompared() else "passed"
         self._add(Failure(job, reach, trial, deviations[0]))
         return "failed"
 

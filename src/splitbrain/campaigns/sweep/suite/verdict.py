@@ -198,6 +198,8 @@ class SuiteVerdict:
         for job in self._jobs("obscured"):
             if job.target.is_write and job.target.place not in failed:
                 yield f"no test could check the result of {job}: {_CUT_OFF}"
+        for job in self._jobs("uncompared"):
+            yield f"the data could not be compared after {job}"
         if not self.only:
             for command, test in self.search.plan.unknown_writes.items():
                 write = f"{shorten(command, _TEXT_MAX)} in {test}"
