@@ -159,7 +159,7 @@ class SuiteSession:
         self._pause(BODY)
         self._body_errors = errors = []
         reactions = self._reactions
-        reactions.begin()
+        reactions.begin(has_fault=False)
         is_attempt = self._order.renewal != "function"
         try:
             with reactions.tracing() if is_attempt else contextlib.nullcontext():

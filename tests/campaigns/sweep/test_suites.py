@@ -125,10 +125,18 @@ def test_a_session_that_a_fault_has_broken_is_replaced(project, server, program)
 @pytest.mark.processes
 @pytest.mark.deep
 def test_a_bug_is_found_by_any_route_and_giving_up_is_none(project):
-    execute(project, "pytest", "routes_tests.py", "--splitbrain-sweep=redis")
+    libraries = project / "site-packages"
+    libraries.mkdir()
+    shutil.move(project / "framework.py", libraries)
+    selection = ["routes_tests.py", "-o", "pythonpath=site-packages"]
+    execute(project, "pytest", *selection, "--splitbrain-sweep=redis")
     record = latest(project)
     assert harms(record) == marked_lines(project / "routes.py")
-    assert record["counts"]["write_sites_covered"] == record["counts"]["write_sites"] == 18
+    assert record["counts"]["write_sites_covered"] == record["counts"]["write_sites"] == 22
+    details = "\n".join(record["details"])
+    assert "1 that libraries make" in details
+    assert "caller is unknown" not in details
+    assert not re.search(r"not repeatable, such as read-only", details)
 
 
 SHOP = """

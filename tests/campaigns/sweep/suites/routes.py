@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import redis
 import redis.asyncio
+from asgiref.sync import sync_to_async
 
 client = redis.Redis(connection_pool=redis.ConnectionPool())
 
@@ -57,6 +58,18 @@ async def in_a_task_group():
 async def in_a_thread():
     with contextlib.suppress(redis.RedisError):
         await asyncio.to_thread(client.set, "key", "1")  # failed
+
+
+async def in_the_thread_of_the_test():
+    with contextlib.suppress(redis.RedisError):
+        await sync_to_async(client.set)("key", "1")  # failed
+
+
+def in_a_checked_pool():
+    with ThreadPoolExecutor() as pool:
+        write = pool.submit(client.set, "key", "1")
+    if write.exception():
+        raise RuntimeError("not stored")
 
 
 def in_a_program():
@@ -118,6 +131,18 @@ def view():
         response.body["id"] = client.incr("key")
         response.status_code = 200
     return response
+
+
+def unprotected_view():
+    client.set("key", "1")  # failed
+
+
+def error_handler():
+    return types.SimpleNamespace(status_code=200)
+
+
+def with_a_script():
+    client.register_script("return redis.call('SET', KEYS[1], 1)")(["key"])
 
 
 def weakly_tested():

@@ -4,8 +4,10 @@ import asyncio
 import subprocess
 import time
 
+import framework
 import pytest
 import routes
+from asgiref.sync import async_to_sync
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
@@ -26,6 +28,11 @@ def no_key():
         lambda: asyncio.run(routes.in_a_context()),
         lambda: asyncio.run(routes.in_a_task_group()),
         lambda: asyncio.run(routes.in_a_thread()),
+        lambda: async_to_sync(routes.in_the_thread_of_the_test)(),
+        routes.in_a_checked_pool,
+        lambda: framework.serve(routes.unprotected_view, routes.error_handler),
+        lambda: framework.serve_in_background(routes.client),
+        routes.with_a_script,
         routes.in_a_program,
         routes.in_a_checked_program,
         lambda: subprocess.run(["redis-cli", "-e", "set", "key", "1"], check=False),

@@ -68,7 +68,7 @@ def answer_queries(address: str, project: Project, reactions: Reactions) -> None
             while True:
                 number, query = connection.recv()
                 if query == FAULT:
-                    reactions.begin()
+                    reactions.begin(has_fault=True)
                 is_verb = query not in (FAULT, REACTION)
                 connection.send((number, finder.find(query) if is_verb else reactions.so_far()))
 
@@ -122,6 +122,7 @@ class _CallerFinder:
         for stack in delegates:
             outermost_driver = self._drivers(stack)[-1]
             outer = stack[stack.index(outermost_driver) + 1 :]
+            outer = [frame for frame in outer if _module_of(frame) != "contextlib"]
             if outer and self._origin(outer[0]) == "library":
                 likelihood = Likelihood(may_wait=True, has_verb=True, is_in_driver=True)
                 return Caller(self._project.site(outer[0]), "library", likelihood)
@@ -182,7 +183,9 @@ def _module_of(frame: FrameType) -> str:
 
 
 def _has_verb(frame: FrameType, verb: str) -> bool:
-    """Whether a variable begins with a request's first word, as a query or a command's arguments do."""
+    """Whether a request's first word is the function's name, or begins a variable such as a query."""
+    if frame.f_code.co_name.upper() == verb:
+        return True
     for variable in list(frame.f_locals.values()):
         value = variable[0] if type(variable) is tuple and variable else variable
         if type(value) is bytes:
@@ -202,10 +205,18 @@ def _stacks() -> Iterator[tuple[Stack, bool]]:
         while frame is not None:
             stack.append(frame)
             frame = frame.f_back
-        yield stack, False
+        yield from ((part, False) for part in _divided(stack))
         if loop := next(filter(None, map(_loop_of, stack)), None):
             for task in asyncio.all_tasks(loop):
                 yield _awaiting_frames(task), True
+
+
+def _divided(stack: Stack) -> list[Stack]:
+    """A thread that waits in Django's ``async_to_sync`` also runs the queries of its tasks."""
+    for depth, frame in enumerate(stack):
+        if _module_of(frame) == "asgiref.current_thread_executor" and depth:
+            return [stack[:depth], stack[depth:]]
+    return [stack]
 
 
 def _loop_of(frame: FrameType) -> Any:

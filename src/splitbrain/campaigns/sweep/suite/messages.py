@@ -110,8 +110,9 @@ class Reaction(NamedTuple):
     Attributes:
         has_left_project: it has reached a library that the test has called, or a function of a test
             that the project has called, such as a job. Either may lead to a retry.
-        has_test_continued: the test has gone on to another line since it reached the project.
-        has_server_error: before that, a response with a status of 5xx has returned to the test.
+        has_test_continued: the test has gone on to another line since the fault.
+        has_server_error: the last response that the test got before that has a status of 5xx.
+        has_success: it has a status below 400, so that a handler has swallowed the error.
         is_logged: it was being handled when a warning or worse was logged.
     """
 
@@ -120,7 +121,12 @@ class Reaction(NamedTuple):
     has_reached_test: bool = False
     has_test_continued: bool = False
     has_server_error: bool = False
+    has_success: bool = False
     is_logged: bool = False
+
+    @property
+    def has_error(self) -> bool:
+        return self.has_reached_project or self.has_left_project or self.has_reached_test
 
 
 class Ending(NamedTuple):
@@ -129,7 +135,7 @@ class Ending(NamedTuple):
     Attributes:
         text: one line about the failure, which pytest describes as ``details``.
         is_clean: whether the teardown has succeeded.
-        has_given_up: whether the code that caught a driver's error has reported it in its own way.
+        has_given_up: whether the code that had the fault has reported it in its own way.
     """
 
     outcome: Outcome

@@ -51,6 +51,10 @@ class Target(NamedTuple):
     is_write: bool
     variant: tuple[Site, ...] | Literal["last"] | None = None
 
+    @property
+    def is_main_write(self) -> bool:
+        return self.is_write and self.variant is None
+
 
 class Reach(NamedTuple):
     """A test that reaches a target, as its call with that ``ordinal`` at the place."""
@@ -68,8 +72,7 @@ class Job(NamedTuple):
     @property
     def is_urgent(self) -> bool:
         """Whether it belongs to the depth ``writes``."""
-        target = self.target
-        return target.is_write and target.variant is None and self.fault in _RESETS
+        return self.target.is_main_write and self.fault in _RESETS
 
     def __str__(self) -> str:
         return f"{self.fault} at {self.target.place.site}"

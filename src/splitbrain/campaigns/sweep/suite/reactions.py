@@ -13,14 +13,13 @@ import sys
 import threading
 import traceback
 from collections.abc import Callable, Iterable, Iterator
-from types import CodeType, FrameType
+from types import FrameType, TracebackType
 from typing import Any, Final
 
 from splitbrain.campaigns.sweep.suite.messages import Reaction
 from splitbrain.campaigns.sweep.suite.project import Origin, Project
 
 _CONNECTION_ERRORS: Final = (ConnectionError, EOFError)
-"""No fault delays a call, so a ``TimeoutError`` shows that the code has waited in vain."""
 _ASYNCIO: Final = asyncio.__path__[0]
 _MISTAKES: Final = (
     AttributeError,
@@ -46,8 +45,7 @@ class Reactions:
         logging.setLogRecordFactory(self._note_record)
         self._flags = mmap.mmap(-1, len(Reaction._fields))  # forked processes share them
         self._is_tracing = False
-        self._catcher: tuple[int, CodeType] | None = None
-        """Identifies a frame, because a reference would keep its variables alive."""
+        self._has_fault = False
         self._later_frames: set[int] = set()
         """The IDs of the project's frames that have begun since the test continued."""
         self._has_later_server_error = False
@@ -60,8 +58,8 @@ class Reactions:
     def _has(self, field: str) -> bool:
         return bool(self._flags[Reaction._fields.index(field)])
 
-    def _note(self, field: str) -> None:
-        self._flags[Reaction._fields.index(field)] = True
+    def _note(self, field: str, value: bool = True) -> None:
+        self._flags[Reaction._fields.index(field)] = value
 
     def is_driver_error(self, error: BaseException) -> bool:
         """Whether an exception is, contains or was caused by that of a failed call."""
@@ -81,9 +79,15 @@ class Reactions:
         if not any(map(self._is_from_driver, causes)):
             return self.is_driver_error(error)
         return any(
-            self._origin(frame) == "project" and id(frame) not in self._later_frames
+            self._has_earlier_frame(cause.__traceback__)
             for cause in filter(self.is_driver_error, causes)
-            for frame, _ in traceback.walk_tb(cause.__traceback__)
+        )
+
+    def _has_earlier_frame(self, trace: TracebackType | None) -> bool:
+        """Whether an error has passed through a project's frame that was not begun too late."""
+        frames = traceback.walk_tb(trace)
+        return self._includes_project(
+            each for each in frames if id(each[0]) not in self._later_frames
         )
 
     def _is_from_driver(self, error: BaseException) -> bool:
@@ -92,18 +96,19 @@ class Reactions:
         return file is not None and self._project.is_driver(name, file)
 
     def is_giving_up(self, error: BaseException) -> bool:
-        """Whether the code that caught a driver's error has reported it in its own way."""
+        """Whether the code that had the fault has reported it in its own way."""
         if isinstance(error, AssertionError):
             is_effect = self._has("has_reached_project") and not self._has_later_server_error
             return is_effect and bool(_SERVER_ERROR.match(str(error)))
-        frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
-        is_from_catcher = any((id(frame), frame.f_code) == self._catcher for frame in frames)
-        return is_from_catcher and type(error) not in _MISTAKES
+        has_waited_in_vain = "Timeout" in type(error).__name__  # no fault delays a call
+        if has_waited_in_vain or type(error) in _MISTAKES:
+            return False
+        return self._has_earlier_frame(error.__traceback__)
 
-    def begin(self) -> None:
-        """Call this when the fault is injected. Earlier errors are not its effects."""
+    def begin(self, *, has_fault: bool) -> None:
+        """Call this again when the fault is injected. Earlier errors are not its effects."""
         self._flags[:] = bytes(len(self._flags))
-        self._catcher = None
+        self._has_fault = has_fault
         self._later_frames.clear()
         self._has_later_server_error = False
 
@@ -151,37 +156,29 @@ class Reactions:
         """A program's exit status takes the place of a driver's error."""
         for frame, _ in traceback.walk_stack(innermost):
             if self._origin(frame) == "project":
-                self._note_catcher(frame)
+                self._note("has_reached_project")
                 return
             if self._origin(frame) == "test":
                 self._note("has_reached_test")
                 return
 
-    def _note_catcher(self, frame: FrameType) -> None:
-        self._note("has_reached_project")
-        if id(frame) not in self._later_frames:
-            self._catcher = id(frame), frame.f_code
-
     def _trace_project(self, frame: FrameType, event: str, argument: Any) -> Any:
         if event == "exception" and self.is_driver_error(argument[1]):
-            self._note_catcher(frame)
+            self._note("has_reached_project")
         elif event == "return":
             self._note_response(frame, argument)
         return self._trace_project
 
     def _trace_test(self, frame: FrameType, event: str, argument: Any) -> Any:
         if event == "line":
-            is_pending = self._has("has_reached_project") and not self._has(
-                "has_test_continued"
-            )
+            is_pending = self._has_fault and not self._has("has_test_continued")
             if is_pending and not self._is_callback(frame):
                 self._note("has_test_continued")
         elif event == "return":
             self._note_response(frame, argument)
-        elif event == "exception" and self.is_driver_error(argument[1]):
-            frames = traceback.walk_tb(argument[2])
-            earlier = (each for each in frames if id(each[0]) not in self._later_frames)
-            if self._includes_project(earlier):
+        elif event == "exception":
+            _, error, trace = argument
+            if self.is_driver_error(error) and self._has_earlier_frame(trace):
                 is_test = self._origin(frame) == "test" and not self._is_callback(frame)
                 self._note("has_reached_test" if is_test else "has_left_project")
         return self._trace_test
@@ -190,12 +187,14 @@ class Reactions:
         """Examine a value that a frame returns, if it goes to a test or to a library that it uses."""
         caller = frame.f_back
         is_for_test = caller is not None and caller.f_trace == self._trace_test
-        if not (is_for_test and self._has("has_reached_project") and _is_server_error(value)):
+        status = _status_of(value) if is_for_test and self._has("has_reached_project") else None
+        if status is None:
             return
         if self._has("has_test_continued"):
-            self._has_later_server_error = not self._has("has_server_error")
-        else:
-            self._note("has_server_error")
+            self._has_later_server_error |= status >= 500 and not self._has("has_server_error")
+        else:  # the last response counts
+            self._note("has_server_error", status >= 500)
+            self._note("has_success", status < 400)
 
     def _is_callback(self, frame: FrameType) -> bool:
         return self._includes_project(traceback.walk_stack(frame))
@@ -207,7 +206,7 @@ class Reactions:
         return self._project.origin(frame.f_code.co_filename)
 
 
-def _is_server_error(value: object) -> bool:
+def _status_of(value: object) -> int | None:
     """Only the attributes of a response are read, because any other property may make a call."""
     if inspect.getattr_static(value, "status_code", None) is not None:
         names = ["status_code"]
@@ -215,9 +214,9 @@ def _is_server_error(value: object) -> bool:
         names = ["status", "code"] if "Response" in type(value).__name__ else []
     for name in names:
         with contextlib.suppress(Exception):  # the response may be incomplete
-            if 500 <= getattr(value, name) <= 599:
-                return True
-    return False
+            if 100 <= (status := getattr(value, name)) <= 599:
+                return int(status)
+    return None
 
 
 def _with_causes(

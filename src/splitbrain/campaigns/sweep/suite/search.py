@@ -43,7 +43,7 @@ JobResult = Literal[
     "passed", "reported", "failed", "unconfirmed", "obscured", "uncompared", "missed"
 ]
 """``obscured`` means that the test could not check the result, because its own calls then failed.
-``uncompared`` means that it has passed, but that the data which it has changed could not be compared."""
+``uncompared`` means that it has passed, but that its changes to the data could not be compared."""
 
 
 class Failure(NamedTuple):
@@ -134,11 +134,16 @@ class SuiteSearch:
                 self._sweep(job)
         if self._slow:
             self._record_for(self._slow, math.inf)
-        for job in self.remaining:
-            self._sweep(job)
+        self._sweep_remaining()
         self._sweep_undecided_writes()
         with contextlib.suppress(OutOfTime):  # the verdict counts the rest
             self._sweep_further_tests()
+        self._sweep_remaining()
+
+    def _sweep_remaining(self) -> None:
+        while jobs := self.remaining:  # a failure adds the other callers of its place
+            for job in jobs:
+                self._sweep(job)
 
     @property
     def further_tests(self) -> list[tuple[Job, Reach]]:
@@ -168,7 +173,7 @@ class SuiteSearch:
         self._dependent.clear()
         self._needs_new_sessions = True
         for job, result in list(self.results.jobs.items()):
-            if job.is_urgent and result in ("missed", "unconfirmed"):
+            if job.target.is_main_write and result in ("missed", "unconfirmed"):
                 self._sweep(job)
                 if result == "unconfirmed" and self.results.jobs[job] != "failed":
                     self.results.jobs[job] = result
@@ -231,7 +236,7 @@ class SuiteSearch:
             trial = self._attempt(job, reach)
         if not _is_decided(trial):
             return "missed"
-        if not _is_undisturbed(trial) or any(trial.reaction):
+        if not _is_undisturbed(trial) or trial.reaction.has_error:
             control = self._control(reach)
             if _is_reported(job, trial, control.reaction):
                 return "reported"
@@ -353,7 +358,8 @@ def _is_reported(job: Job, trial: Trial, usual: Reaction) -> bool:
         return True
     if trial.reaction.has_reached_test:
         return not usual.has_reached_test
-    return trial.reaction.has_left_project and not (trial.is_repeated or usual.has_left_project)
+    is_passed_on = trial.reaction.has_left_project and not trial.reaction.has_success
+    return is_passed_on and not (trial.is_repeated or usual.has_left_project)
 
 
 def _has_failed(job: Job, trial: Trial) -> bool:

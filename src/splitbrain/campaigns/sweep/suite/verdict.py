@@ -192,7 +192,7 @@ class SuiteVerdict:
         for job in self._jobs("unconfirmed"):
             yield f"a test failed after {job}, but not in every repetition"
         for target in (job.target for job in self._jobs("missed")):
-            if target.is_write and target.variant is None:
+            if target.is_main_write:
                 yield f"no repeatable test makes the write at {target.place.site}"
         failed = {job.target.place for job in self._jobs("failed")}
         for job in self._jobs("obscured"):

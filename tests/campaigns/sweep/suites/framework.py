@@ -1,0 +1,19 @@
+"""Stands for a web framework. The tests install it, so that it counts as a library."""
+
+import threading
+
+
+def serve(view, error_handler):
+    try:
+        return view()
+    except Exception:  # noqa: BLE001
+        return error_handler()
+
+
+def serve_in_background(client):
+    def store_session():
+        client.set("key", "1")
+
+    thread = threading.Thread(target=store_session)
+    thread.start()
+    thread.join()
