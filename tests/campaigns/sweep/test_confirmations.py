@@ -47,6 +47,12 @@ def test_a_test_that_has_begun_to_fail_without_faults_is_no_finding(broken_from,
     assert bool(failures) is (result == "failed")
 
 
+def test_a_fault_is_not_survived_if_the_data_cannot_be_compared():
+    search = SuiteSearch(ScriptedRunner(math.inf), bool, None, None)
+    job = Job(Target(Place("shop.py:1", "redis", "INCR"), is_write=True), "lost-reply")
+    assert search._compare(job, Reach(0.1, "test_deposit", 1, ())) == "uncompared"
+
+
 class CutOffRunner(ScriptedRunner):
     """After each fault, the code returns, and the test's next query fails."""
 

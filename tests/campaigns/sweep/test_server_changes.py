@@ -152,3 +152,14 @@ def test_a_key_of_a_type_without_a_command_is_compared_as_bytes(with_service, mo
         assert changed_rows(reads.change(), "key") == [(-1, "log"), (1, "log")]
 
     with_service("redis", in_thread(body))
+
+
+def test_materialized_views_and_large_objects_are_read(with_service):
+    def body(url):
+        execute(url, "CREATE MATERIALIZED VIEW totals AS SELECT 1 AS cents WITH NO DATA")
+        reads = Reads(url)
+        execute(url, "REFRESH MATERIALIZED VIEW totals", "SELECT lo_from_bytea(4242, 'text')")
+        names = {table.name for table in reads.change().tables}
+        assert names == {"totals", "pg_catalog.pg_largeobject"}
+
+    with_service("postgres", in_thread(body))

@@ -68,6 +68,27 @@ def shop(generator, *, orders=1, charges=1, stock=1, first_id=1, status="paid"):
     return change
 
 
+@pytest.mark.parametrize(
+    ("first", "steps", "texts"),
+    [
+        (0, [10, 10, 10, 20], ["`accounts.cents` in db changed by +20 instead of +10"]),
+        (0, [10, 10, 10, 10], []),
+        (0, [10, 11, 10, 20], []),
+        (1_800_000_000, [1, 1, 1, 2], []),
+    ],
+)
+def test_the_step_of_a_counter_is_compared_although_it_is_never_reset(first, steps, texts):
+    outcomes, cents = [], first
+    for schedule, step in zip([NO_FAULTS] * 3 + [FAULT], steps, strict=True):
+        change = StateChange()
+        before, after = ({"accounts": [{"id": 1, "cents": cents + each}]} for each in (0, step))
+        change.add_tables(tables(before), tables(after))
+        outcomes.append(outcome(schedule, change))
+        cents += step
+    found = StateComparison(outcomes, Dismissals(())).leads()
+    assert [group[0].differences[0].text for group in found] == texts
+
+
 def leads(seed, *, ok=True, dismiss=(), **damage):
     generator = random.Random(seed)
     idle = StateChange()

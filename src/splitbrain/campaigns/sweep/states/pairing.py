@@ -22,12 +22,16 @@ from splitbrain.campaigns.sweep.states.values import (
     Tree,
     field_at,
     is_empty,
+    number_of,
     words_of,
 )
 from splitbrain.campaigns.sweep.states.variation import Variation
 
 _ORIGINS_MAX: Final = 50
 """Among more removed rows without a key, the earlier version of a row is not sought."""
+_EARLIEST_TIME: Final = 10**9
+"""A larger number may be a Unix time, whose steps can be equal by chance."""
+_STEP_DIGITS: Final = 6
 _DIGITS: Final = re.compile(r"(\d{1,18})")
 
 
@@ -84,6 +88,29 @@ class TablePairing:
         self._pair_closest(lambda row: row.sign > 0 and row.before is not None)
         self._pair_closest(lambda row: row.sign > 0 and row.before is None)
         self._pair_closest(lambda row: not row.key)
+        updates = {row.key: row for row in rows if row.before is not None}
+        for pattern in expected:
+            is_proven_update = pattern.row.before is not None and len(pattern.samples) > 1
+            if is_proven_update and pattern.row.key in updates:
+                self._compare_steps(updates[pattern.row.key], pattern.samples)
+
+    def _compare_steps(self, row: ChangedRow, samples: Sequence[ChangedRow]) -> None:
+        """A counter that is never reset has another value in each attempt, but the same step."""
+        assert row.before is not None
+        variation, name = self._variation, self._name
+        differing = {field.mismatch.path for field in self.fields if field.row is row}
+        new_ids = {own for own, _ in self._tolerance.shifts}
+        for column, value in row.fields.items():
+            path = (column,)
+            usual_step, *other_steps = {_step_of(sample, column) for sample in samples}
+            step, end = _step_of(row, column), number_of(value)
+            if step is None or end is None or not usual_step or other_steps:
+                continue
+            is_counter = end not in new_ids and abs(end) < _EARLIEST_TIME
+            is_ignored = variation.is_dismissed(name, path) or variation.is_drifting(name, path)
+            if step != usual_step and is_counter and not is_ignored and path not in differing:
+                mismatch = Mismatch(path, value, end - step + usual_step)
+                self.fields.append(FieldDifference(row, mismatch, (row.before[column],)))
 
     def _pair_closest(
         self, is_eligible: Callable[[ChangedRow], bool], *, only_equal: bool = False
@@ -180,6 +207,12 @@ class TablePairing:
         return novel is not None and all(
             self._variation.is_free(self._name, (column,)) for column in novel
         )
+
+
+def _step_of(row: ChangedRow, column: str) -> float | None:
+    """Return by how much an update has changed a number."""
+    start, end = (number_of(each.get(column)) for each in (row.before or {}, row.fields))
+    return None if start is None or end is None else round(end - start, _STEP_DIGITS)
 
 
 def _with_sign(patterns: Sequence[RowPattern], sign: int) -> list[RowPattern]:

@@ -59,8 +59,10 @@ _POSTGRES_TABLES: Final = """SELECT own_schema.nspname, own.relname, root_schema
     FROM pg_class own JOIN pg_namespace own_schema ON own_schema.oid = own.relnamespace
     JOIN pg_class root ON root.oid = coalesce(pg_partition_root(own.oid), own.oid)
     JOIN pg_namespace root_schema ON root_schema.oid = root.relnamespace
-    WHERE own.relkind = 'r' AND own.relpersistence <> 't'
-    AND own_schema.nspname NOT IN ('pg_catalog', 'information_schema')"""
+    WHERE own.relkind IN ('r', 'm') AND own.relispopulated AND own.relpersistence <> 't'
+    AND (own_schema.nspname NOT IN ('pg_catalog', 'information_schema')
+        OR own.relname = 'pg_largeobject' AND has_table_privilege(own.oid, 'SELECT')
+        AND EXISTS (SELECT FROM pg_largeobject_metadata))"""
 """Each table that stores rows, its partition root (or itself), and that root's keys."""
 _POSTGRES_FOREIGN: Final = """SELECT nspname, relname
     FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace WHERE relkind = 'f'"""

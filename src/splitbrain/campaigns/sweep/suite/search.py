@@ -246,19 +246,19 @@ class SuiteSearch:
             return "obscured"
         return self._compare(job, reach) if job.target.is_write else "passed"
 
-    def _control(self, reach: Reach) -> Trial:
+    def _control(self, reach: Reach, *, compares: bool = False) -> Trial:
         """Run a test without a fault, and replace the fixtures or the session if those are broken.
 
         The errors of a broken connection would otherwise make the next faults seem reported.
         """
-        trial = self._attempt(None, reach)
+        trial = self._attempt(None, reach, compares=compares)
         if not _is_undisturbed(trial) and self._can_renew_fixtures:
             self._runner.renew_fixtures()
-            trial = self._attempt(None, reach)
+            trial = self._attempt(None, reach, compares=compares)
             self._can_renew_fixtures = _is_undisturbed(trial)
         if not _is_undisturbed(trial):
             self._runner.end_session()
-            trial = self._attempt(None, reach)
+            trial = self._attempt(None, reach, compares=compares)
         return trial
 
     def _attempt(
@@ -314,12 +314,11 @@ class SuiteSearch:
             if repetition == _CONFIRMATIONS:  # so that times in whole seconds vary
                 time.sleep(max(0.0, began_s + 1 - time.monotonic()))
             trial = self._attempt(job, reach, compares=True)
-            pair = [
-                self._outcome(trial),
-                self._outcome(self._attempt(None, reach, compares=True)),
-            ]
-            if trial.struck is None or not all(pair):
-                return "passed"
+            if trial.struck is None:
+                return "missed"
+            pair = [self._outcome(trial), self._outcome(self._control(reach, compares=True))]
+            if not all(pair):
+                return "uncompared"
             outcomes += filter(None, pair)
             comparison = StateComparison(outcomes, self._dismissals)
             faulty = [each for each in outcomes if each.schedule != NO_FAULTS]
