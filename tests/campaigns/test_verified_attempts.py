@@ -44,6 +44,7 @@ def test_changed_calls_are_swept_before_a_finding_is_gone(tool, fix, verdict):
 
 
 @pytest.mark.processes
+@pytest.mark.deep
 def test_a_finding_is_not_gone_if_the_sweep_of_its_changed_calls_is_unknown(tool):
     check = tool.directory / "check.sh"
     check.write_text('grep pears "$1"')

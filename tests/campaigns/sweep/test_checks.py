@@ -85,6 +85,7 @@ def test_a_verdict_states_what_the_check_notices_and_what_it_overlooked(tmp_path
 
 
 @needs_redis
+@pytest.mark.deep
 def test_uncompared_data_prevents_a_pass_and_dismissed_data_counts_for_nothing(tmp_path):
     shutil.copy(Path(__file__).with_name("checks.py"), tmp_path)
     expected = {

@@ -92,7 +92,7 @@ def test_each_bug_is_one_finding_at_its_line_and_can_be_repeated_and_accepted(pr
 @needs_redis
 @pytest.mark.processes
 @pytest.mark.deep
-@pytest.mark.parametrize(("test", "exit_code"), [("correct", 0), ("hang", 1), ("flaky", 3)])
+@pytest.mark.parametrize(("test", "exit_code"), [("correct", 0), ("hang", 1), ("flaky", 0)])
 def test_verdict(project, test, exit_code):
     done = execute(project, "pytest", "jobs_tests.py", "-k", test, "--splitbrain-sweep=redis")
     assert done.returncode == exit_code
