@@ -53,7 +53,7 @@ def sweep(
 
 
 def _copy_project(case: Case, installation: Installation, project: Path) -> None:
-    """Give the sweep a directory of its own, so that this repository's settings do not apply."""
+    """Copy the case to a separate directory, so that this repository's settings do not apply."""
     if installation.project:
         shutil.copytree(installation.project, project)
     else:

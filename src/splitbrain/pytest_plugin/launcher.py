@@ -45,7 +45,7 @@ class _Reader:
 
 
 def _with_joined_paths(arguments: Sequence[str]) -> list[str]:
-    """Pytest looks for its configuration before it loads plugins, and takes such values for tests.
+    """Join options and their paths, which pytest would use to find its configuration file.
 
     >>> _with_joined_paths(["--splitbrain-sweep", "../servers.py", "tests"])
     ['--splitbrain-sweep=../servers.py', 'tests']

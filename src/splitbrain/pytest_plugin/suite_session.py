@@ -78,7 +78,7 @@ class SuiteSession:
 
     def _execute(self, item: pytest.Item, order: Order) -> Ending:
         if "sweep" in getattr(item, "fixturenames", ()) and item.get_closest_marker("sweep"):
-            return Ending("skipped")  # it is a sweep of its own
+            return Ending("skipped")  # a marked test would start a second sweep
         file = item.getparent(pytest.File)  # type: ignore[type-abstract]
         kept = {"function": item, "class": file, "session": None}[order.renewal]
         # A fault may have broken the fixtures of the previous test.
@@ -89,7 +89,7 @@ class SuiteSession:
         if os.getpid() != self._pid:  # a child of the test has returned to pytest
             os._exit(1)
         if self._run is None:
-            return Ending("unprepared", "a plugin runs it instead of pytest")
+            return Ending("unprepared", "a plugin replaces pytest_runtest_protocol for it")
         return self._ending(self._run)
 
     def pytest_runtest_protocol(self, item: pytest.Item) -> bool:

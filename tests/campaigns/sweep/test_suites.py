@@ -168,7 +168,11 @@ def notify():
     return thread
 """
 SHOP_TESTS = """
-import time, pytest, shop
+import time, pytest, shop, splitbrain as sb
+
+@pytest.mark.sweep(sb.Stack({"cache": sb.Service("redis")}))
+def test_marked(sweep):
+    pass
 
 def test_visit():
     shop.client.flushall()
@@ -176,6 +180,7 @@ def test_visit():
     assert shop.client.get("visited")
 
 @pytest.mark.filterwarnings("ignore:old")
+@pytest.mark.timeout(0.05)
 def test_order():
     time.sleep(0.1)
     shop.client.flushall()
@@ -229,6 +234,7 @@ def test_the_configuration_applies_if_the_servers_are_in_a_parent_directory(shop
     execute(shop, "pytest", "--splitbrain-sweep", "../servers.py", "-k", "not visit")
     counts = latest(shop)["counts"]
     assert (counts["tests_swept"], counts.get("tests_callless")) == (1, None)
+    assert counts["tests_skipped"] == 1
 
 
 @needs_redis

@@ -13,7 +13,7 @@ from splitbrain.results.verdict_layout import Entry
 
 @dataclass
 class Finished:
-    """An attempt with the text of its own verdict.
+    """A finished attempt, with the text of its verdict.
 
     Attributes:
         directory: is relative to the sweep's.

@@ -84,7 +84,7 @@ class Reactions:
         )
 
     def _has_earlier_frame(self, trace: TracebackType | None) -> bool:
-        """Whether an error has passed through a project's frame that was not begun too late."""
+        """Whether a traceback includes project code that began before the test continued."""
         frames = traceback.walk_tb(trace)
         return self._includes_project(
             each for each in frames if id(each[0]) not in self._later_frames

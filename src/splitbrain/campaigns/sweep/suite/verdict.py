@@ -40,7 +40,7 @@ _TEXT_MAX: Final = 160
 _OMISSIONS: Final = {
     "test": "that tests make themselves",
     "library": "that libraries make in their own threads",
-    "assertion": "that only read, in assertions",
+    "assertion": "that are reads in assertions",
     "unknown": "whose caller is unknown",
 }
 
