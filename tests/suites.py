@@ -95,7 +95,7 @@ def suite_of(item: pytest.Item) -> str:
     if path.startswith(("test_installation.py", "env/test_install_hints.py")):
         return "installation"
     if "processes" in markers:
-        return "campaigns" if path.startswith("campaigns/") else "processes"
+        return "campaigns" if path.startswith(("campaigns/", "sweeps/")) else "processes"
     return "bugs" if path.startswith("finds/") else "simulation"
 
 

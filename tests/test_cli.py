@@ -283,7 +283,7 @@ def test_lists_have_the_same_entries_in_text_and_json() -> None:
 
 
 def test_the_faults_of_sweeps_are_listed_apart() -> None:
-    from splitbrain.campaigns.sweep.calls import FAULT_SIDES
+    from splitbrain.sweeps.calls import FAULT_SIDES
 
     output = json.loads(call("list", "faults", "--json").stdout)
     assert {row["name"] for row in output["sweep_faults"]} == set(FAULT_SIDES)
@@ -407,7 +407,17 @@ def imported_modules(*arguments: str) -> set[str]:
     return set(re.findall(r"^import '(?:splitbrain\.)?([\w.]+)'", result.stderr, re.MULTILINE))
 
 
-SLOW_IMPORTS = {"asyncio", "grpc", "jinja2", "numpy", "rich", "campaigns", "cluster", "harness"}
+SLOW_IMPORTS = {
+    "asyncio",
+    "grpc",
+    "jinja2",
+    "numpy",
+    "rich",
+    "campaigns",
+    "sweeps",
+    "cluster",
+    "harness",
+}
 
 
 def test_help_avoids_slow_imports() -> None:

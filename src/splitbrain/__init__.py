@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from splitbrain import protocols
-    from splitbrain.campaigns.sweep.attempts.handle import Sweep
     from splitbrain.checkers.budget import Budget
     from splitbrain.checkers.linearizable.checker import LinearizableChecker
     from splitbrain.checkers.linearizable.sequential_object import ANY, SequentialObject
@@ -71,6 +70,7 @@ if TYPE_CHECKING:
     from splitbrain.runner.result import RunResult
     from splitbrain.skeletons import stand_in
     from splitbrain.substrates.addresses import split_address
+    from splitbrain.sweeps.attempts.handle import Sweep
     from splitbrain.systems.clients import outcome
     from splitbrain.systems.common.options import may_have_fault, reads_own_node
     from splitbrain.systems.common.sessions import (
@@ -270,7 +270,7 @@ _HOMES = {
     "Step": "splitbrain.checkers.verdict",
     "StoredObject": "splitbrain.contracts.objects",
     "Stream": "splitbrain.env.random",
-    "Sweep": "splitbrain.campaigns.sweep.attempts.handle",
+    "Sweep": "splitbrain.sweeps.attempts.handle",
     "SystemUnderTest": "splitbrain.contracts.system",
     "Taken": "splitbrain.contracts.workload",
     "TestSpec": "splitbrain.contracts.spec",

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.campaigns.sweep.replay import repetition_of
 from splitbrain.results.sweeps import SweepRecord, write_sweep
-from tests.campaigns.sweep.test_action_files import IN_PLACE, RENAMING, sweep
+from splitbrain.sweeps.replay import repetition_of
+from tests.sweeps.test_action_files import IN_PLACE, RENAMING, sweep
 
 RESTORING = f"""
 if [ -e "$1.bak" ]; then cat "$1.bak" > "$1"; else cat "$1" > "$1.bak"; fi

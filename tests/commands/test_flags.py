@@ -13,7 +13,6 @@ import click
 import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs, read_drill
-from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.cli import main
 from splitbrain.commands import sweep
 from splitbrain.commands.flags import Duration
@@ -22,6 +21,7 @@ from splitbrain.errors import RequestError
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.request import ARGUMENTS, Request
 from splitbrain.runner.specify import with_numeric_durations
+from splitbrain.sweeps.settings import SweepSettings
 
 Invoke = Callable[..., Any]
 DRY_RUN = ("run", "register", "--on", "sim", "--seed", "1", "--dry-run")

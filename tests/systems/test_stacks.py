@@ -11,11 +11,11 @@ from msgspec.structs import replace
 import splitbrain as sb
 from splitbrain.campaigns.hunt.drawing.draws import Draws, Hints
 from splitbrain.campaigns.hunt.drawing.scope import HuntScope
-from splitbrain.campaigns.sweep.applications.stack import StackApplication
 from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.errors import SplitbrainError
 from splitbrain.runner.catalog import builtin, make_system
 from splitbrain.runner.request import Request
+from splitbrain.sweeps.applications.stack import StackApplication
 from splitbrain.systems.stack.definition import calls_of
 from tests.commands.conftest import network_namespaces  # noqa: F401
 

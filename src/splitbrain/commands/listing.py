@@ -155,7 +155,7 @@ def _print_rows(rows: Sequence[tuple[str, ...]]) -> None:
 
 def _print_faults(rows: Sequence[tuple[str, ...]], *, as_json: bool) -> None:
     """The faults of sweeps are listed apart, because a name such as ``kill`` occurs in both."""
-    from splitbrain.campaigns.sweep.fault_list import DESCRIPTIONS
+    from splitbrain.sweeps.fault_list import DESCRIPTIONS
 
     sweep_rows = list(DESCRIPTIONS.items())
     if as_json:

@@ -100,10 +100,10 @@ def command(
 
 def _replay_attempt(path: Path, store: Path | None, *, verbose: bool, as_json: bool) -> int:
     """Repeat an attempt of a sweep, and return the exit code of its verdict."""
-    from splitbrain.campaigns.sweep.replay import repetition_of, run_pytest, run_sweep_command
     from splitbrain.masking import masked_command
     from splitbrain.results.stored_sweeps import read_sweep
     from splitbrain.runner.checking.evaluation import EXIT_CODES
+    from splitbrain.sweeps.replay import repetition_of, run_pytest, run_sweep_command
 
     repetition = repetition_of(path)
     click.echo(f"repeat  {visible(masked_command(repetition.command))}", err=as_json)

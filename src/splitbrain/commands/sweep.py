@@ -30,9 +30,9 @@ from splitbrain.commands.sweep_display import SweepDisplay
 from splitbrain.errors import CannotError, RequestError, SplitbrainError, UnknownName
 
 if TYPE_CHECKING:
-    from splitbrain.campaigns.sweep.applications.application import SweptApplication
-    from splitbrain.campaigns.sweep.commands import CommandTest
-    from splitbrain.campaigns.sweep.execution import Driven, Sweeper
+    from splitbrain.sweeps.applications.application import SweptApplication
+    from splitbrain.sweeps.commands import CommandTest
+    from splitbrain.sweeps.execution import Driven, Sweeper
 
 _ARGUMENTS = "splitbrain.sweep.arguments"
 _SPLITBRAIN = (sys.executable, "-P", "-m", "splitbrain")
@@ -418,26 +418,26 @@ def command(
     from splitbrain.substrates.sandbox import inside
 
     if not (no_sandbox or inside.current().is_confined):
-        from splitbrain.campaigns.sweep.permissions import permissions_of
         from splitbrain.substrates.sandbox.launch import run_in_sandbox
+        from splitbrain.sweeps.permissions import permissions_of
 
         permissions = permissions_of(
             settings["exclude"], writable, has_containers=bool(compose)
         )
         exit_with(run_in_sandbox([*_SPLITBRAIN, "sweep", *ctx.meta[_ARGUMENTS]], permissions))
 
-    from splitbrain.campaigns.sweep.calls import AttemptSchedule
-    from splitbrain.campaigns.sweep.commands import CommandTest
-    from splitbrain.campaigns.sweep.execution import Sweeper
-    from splitbrain.campaigns.sweep.parallel.copies import (
+    from splitbrain.results.verdict_layout import Form
+    from splitbrain.runner.checking.evaluation import EXIT_CODES
+    from splitbrain.sweeps.calls import AttemptSchedule
+    from splitbrain.sweeps.commands import CommandTest
+    from splitbrain.sweeps.execution import Sweeper
+    from splitbrain.sweeps.parallel.copies import (
         CopyCommand,
         CopySweeper,
         take_connection,
     )
-    from splitbrain.campaigns.sweep.settings import SweepSettings
-    from splitbrain.campaigns.sweep.verdicts.reasons import DRY_RUN
-    from splitbrain.results.verdict_layout import Form
-    from splitbrain.runner.checking.evaluation import EXIT_CODES
+    from splitbrain.sweeps.settings import SweepSettings
+    from splitbrain.sweeps.verdicts.reasons import DRY_RUN
 
     connection = take_connection()
     argv = [sys.executable, "-P", "-m", *shlex.split(_repeat_command(ctx, ()))]
@@ -521,13 +521,13 @@ def _application(
             if values:
                 raise RequestError(f"{flag} requires --compose")
         if _is_standalone(test, load, system, compose):
-            from splitbrain.campaigns.sweep.applications.standalone import StandaloneApplication
+            from splitbrain.sweeps.applications.standalone import StandaloneApplication
 
             return StandaloneApplication()
         return _stack_application(test, load, system, ready_s)
     if load or system:
         raise RequestError("--compose cannot be combined with --load or --system")
-    from splitbrain.campaigns.sweep.applications.compose import ComposeApplication
+    from splitbrain.sweeps.applications.compose import ComposeApplication
 
     declared: dict[str, str] = {}
     for text in roles:
@@ -548,9 +548,9 @@ def _application(
 def _stack_application(
     test: CommandTest, load: Sequence[str], system: str | None, ready_s: float | None
 ) -> SweptApplication:
-    from splitbrain.campaigns.sweep.applications.stack import StackApplication
-    from splitbrain.campaigns.sweep.commands import PYTHON
     from splitbrain.runner import catalog as catalogs
+    from splitbrain.sweeps.applications.stack import StackApplication
+    from splitbrain.sweeps.commands import PYTHON
     from splitbrain.systems.stack.definition import Stack
     from splitbrain.systems.stack.templates import placeholders
 
@@ -593,7 +593,7 @@ def _run(driven: Driven, test: CommandTest) -> None:
 
 
 def _failure_of(test: CommandTest, driven: Driven) -> BaseException | None:
-    from splitbrain.campaigns.sweep.attempts.deadline import ControlOverdue
+    from splitbrain.sweeps.attempts.deadline import ControlOverdue
 
     sweep = driven.begin()
     try:
@@ -624,9 +624,9 @@ def _repeat_command(ctx: click.Context, texts: Sequence[str]) -> str:
 
 
 def _print(sweeper: Sweeper, junit: Path | None, *, as_json: bool) -> None:
-    from splitbrain.campaigns.sweep.permissions import permit_report
     from splitbrain.results.json_encoding import encode_json
     from splitbrain.results.sweep_junit import write_junit
+    from splitbrain.sweeps.permissions import permit_report
 
     assert sweeper.directory is not None
     if as_json:

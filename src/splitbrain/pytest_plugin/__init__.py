@@ -37,10 +37,10 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import pytest
 
 if TYPE_CHECKING:
-    from splitbrain.campaigns.sweep.attempts.handle import Sweep
     from splitbrain.pytest_plugin.items import ItemAttempts
     from splitbrain.pytest_plugin.verification import Verifier
     from splitbrain.runner.result import WatchedResult
+    from splitbrain.sweeps.attempts.handle import Sweep
 
 
 _SEED_COUNT: Final = 1_000_000
@@ -197,7 +197,7 @@ def _keep_reports(early_config: pytest.Config) -> None:
 
 def _begin_suite_sweep(config: pytest.Config) -> None:
     """The first process runs the sweep and exits, and the second one runs the tests."""
-    from splitbrain.campaigns.sweep.suite.messages import CONNECTION
+    from splitbrain.sweeps.suite.messages import CONNECTION
 
     if connection := os.environ.pop(CONNECTION, ""):
         from splitbrain.pytest_plugin.second_session import disable_coverage_plugin

@@ -19,7 +19,7 @@ import pytest
 from _pytest.runner import runtestprotocol
 from _pytest.skipping import xfailed_key
 
-from splitbrain.campaigns.sweep.assertions import is_assertion
+from splitbrain.sweeps.assertions import is_assertion
 
 _EXPECTS_FAILURE: Final = "__unittest_expecting_failure__"
 

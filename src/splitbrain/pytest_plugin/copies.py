@@ -9,7 +9,6 @@ from multiprocessing.connection import Connection
 
 import pytest
 
-from splitbrain.campaigns.sweep.parallel.copies import CopyCommand, CopySweeper, take_connection
 from splitbrain.pytest_plugin.items import EndedByPytest, ItemAttempts, marker_arguments
 from splitbrain.pytest_plugin.second_session import (
     COPY_PLUGIN,
@@ -18,6 +17,7 @@ from splitbrain.pytest_plugin.second_session import (
     selection_of,
     session_argv,
 )
+from splitbrain.sweeps.parallel.copies import CopyCommand, CopySweeper, take_connection
 
 
 def copy_command(item: pytest.Item, environment: Mapping[str, str]) -> CopyCommand:

@@ -10,15 +10,15 @@ from typing import Any, Final
 
 import pytest
 
-from splitbrain.campaigns.sweep.applications.application import SweptApplication
-from splitbrain.campaigns.sweep.attempts.handle import Sweep
-from splitbrain.campaigns.sweep.execution import Driven
-from splitbrain.campaigns.sweep.searching.time_limit import SweepOverdue
-from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.errors import CannotError, RequestError, SplitbrainError, Unsupported
 from splitbrain.pytest_plugin.attempts import ItemRun, SharedTimeLimit, decisive
 from splitbrain.pytest_plugin.reports import ENDS_SESSION
 from splitbrain.runner.catalog import builtin
+from splitbrain.sweeps.applications.application import SweptApplication
+from splitbrain.sweeps.attempts.handle import Sweep
+from splitbrain.sweeps.execution import Driven
+from splitbrain.sweeps.searching.time_limit import SweepOverdue
+from splitbrain.sweeps.settings import SweepSettings
 from splitbrain.systems.stack.definition import Stack
 
 _ENDS_SWEEP: Final = (SplitbrainError, SweepOverdue, *ENDS_SESSION)
@@ -44,7 +44,7 @@ def marker_arguments(item: pytest.Item) -> tuple[SweptApplication, dict[str, Any
     substrate = item.config.getoption("--splitbrain-on")
     if substrate not in (None, "local"):
         raise Unsupported(f"a sweep of a stack runs on local, and not on {substrate}")
-    from splitbrain.campaigns.sweep.applications.stack import StackApplication  # requires Linux
+    from splitbrain.sweeps.applications.stack import StackApplication  # requires Linux
 
     return StackApplication(arguments[0], builtin(), ready_s=_ready_s(settings)), settings
 
@@ -57,7 +57,7 @@ def _ready_s(settings: dict[str, Any]) -> float | None:
 
 def _compose_application(item: pytest.Item, settings: dict[str, Any]) -> SweptApplication:
     """Remove the keyword arguments that describe the project from ``settings``."""
-    from splitbrain.campaigns.sweep.applications.compose import ComposeApplication
+    from splitbrain.sweeps.applications.compose import ComposeApplication
 
     def take(key: str) -> list[str]:
         given = settings.pop(key, ())

@@ -19,7 +19,6 @@ from typing import Any, Final, NamedTuple
 
 import pytest
 
-from splitbrain.campaigns.sweep.parallel.machine import Neighbors
 from splitbrain.env.signals import take_signals
 from splitbrain.errors import SplitbrainError
 from splitbrain.masking import mask
@@ -34,6 +33,7 @@ from splitbrain.pytest_plugin.second_session import (
     session_argv,
 )
 from splitbrain.substrates.sandbox.launch import CONNECTION, STANDARD, SandboxedProcess
+from splitbrain.sweeps.parallel.machine import Neighbors
 
 _COVERAGE_OPTIONS: Final = ("branch", "source", "source_pkgs", "include", "omit")
 

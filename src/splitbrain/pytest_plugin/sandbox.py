@@ -9,9 +9,9 @@ from typing import Final
 
 import pytest
 
-from splitbrain.campaigns.sweep.permissions import permissions_of
-from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.substrates.sandbox.messages import Permissions
+from splitbrain.sweeps.permissions import permissions_of
+from splitbrain.sweeps.settings import SweepSettings
 
 _REPORT_OPTIONS: Final = (
     *("xmlpath", "htmlpath", "report_log", "log_file", "debug"),

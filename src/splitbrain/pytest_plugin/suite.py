@@ -80,11 +80,11 @@ def _servers_and_directory(config: pytest.Config) -> tuple[str, Path]:
 
 
 def _launch(config: pytest.Config, store: Path) -> int:
-    from splitbrain.campaigns.sweep.observing.exclusions import Exclusions
-    from splitbrain.campaigns.sweep.replay import split_configuration
     from splitbrain.pytest_plugin.sandbox import permissions_for
     from splitbrain.pytest_plugin.second_session import arguments_of, session_argv
     from splitbrain.substrates.sandbox.launch import run_in_sandbox
+    from splitbrain.sweeps.observing.exclusions import Exclusions
+    from splitbrain.sweeps.replay import split_configuration
 
     options = config.known_args_namespace
     for name, flag in _INAPPLICABLE.items():
@@ -133,15 +133,15 @@ def main() -> int:
 
 
 def _sweep(arguments: _Arguments) -> int:
-    from splitbrain.campaigns.sweep.parallel.copies import CopyCommand
-    from splitbrain.campaigns.sweep.replay import PYTEST_ATTEMPT
-    from splitbrain.campaigns.sweep.settings import SweepSettings
-    from splitbrain.campaigns.sweep.suite.execution import SuiteRequest, sweep_suite
-    from splitbrain.campaigns.sweep.suite.servers import suite_servers
     from splitbrain.commands.sweep_display import SweepDisplay
     from splitbrain.results.findings.known import DEFAULT_FILE, read_known
     from splitbrain.results.verdict_layout import Form
     from splitbrain.runner.checking.evaluation import EXIT_CODES
+    from splitbrain.sweeps.parallel.copies import CopyCommand
+    from splitbrain.sweeps.replay import PYTEST_ATTEMPT
+    from splitbrain.sweeps.settings import SweepSettings
+    from splitbrain.sweeps.suite.execution import SuiteRequest, sweep_suite
+    from splitbrain.sweeps.suite.servers import suite_servers
 
     request = SuiteRequest(
         servers=suite_servers(arguments.servers, Path(arguments.servers_directory)),

@@ -11,8 +11,10 @@ from typing import Any
 
 import pytest
 
-from splitbrain.campaigns.sweep.suite.callers import answer_queries
-from splitbrain.campaigns.sweep.suite.messages import (
+from splitbrain.pytest_plugin.attempts import ItemRun, Reported
+from splitbrain.pytest_plugin.second_session import override_options
+from splitbrain.sweeps.suite.callers import answer_queries
+from splitbrain.sweeps.suite.messages import (
     BODY,
     BODY_ENDED,
     Collection,
@@ -20,10 +22,8 @@ from splitbrain.campaigns.sweep.suite.messages import (
     Order,
     Outcome,
 )
-from splitbrain.campaigns.sweep.suite.project import Project
-from splitbrain.campaigns.sweep.suite.reactions import Reactions
-from splitbrain.pytest_plugin.attempts import ItemRun, Reported
-from splitbrain.pytest_plugin.second_session import override_options
+from splitbrain.sweeps.suite.project import Project
+from splitbrain.sweeps.suite.reactions import Reactions
 
 
 class SuiteSession:

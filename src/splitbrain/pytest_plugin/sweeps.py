@@ -17,16 +17,6 @@ from typing import Any
 
 import pytest
 
-from splitbrain.campaigns.sweep.calls import AttemptSchedule
-from splitbrain.campaigns.sweep.execution import Sweeper
-from splitbrain.campaigns.sweep.replay import (
-    PYTEST_ATTEMPT,
-    launcher_of,
-    split_configuration,
-)
-from splitbrain.campaigns.sweep.searching.time_limit import SweepOverdue
-from splitbrain.campaigns.sweep.settings import SweepSettings
-from splitbrain.campaigns.sweep.verdicts.reasons import DRY_RUN
 from splitbrain.commands.sweep_display import SweepDisplay
 from splitbrain.env.platforms import require_platform
 from splitbrain.errors import SplitbrainError, Unsupported, report_unexpected
@@ -50,6 +40,16 @@ from splitbrain.pytest_plugin.second_session import arguments_of
 from splitbrain.results.sweep_summary import warnings_of
 from splitbrain.results.sweeps import SweepRecord, sweep_text
 from splitbrain.results.verdict_layout import Form
+from splitbrain.sweeps.calls import AttemptSchedule
+from splitbrain.sweeps.execution import Sweeper
+from splitbrain.sweeps.replay import (
+    PYTEST_ATTEMPT,
+    launcher_of,
+    split_configuration,
+)
+from splitbrain.sweeps.searching.time_limit import SweepOverdue
+from splitbrain.sweeps.settings import SweepSettings
+from splitbrain.sweeps.verdicts.reasons import DRY_RUN
 
 
 class Overdue(SweepOverdue, pytest.fail.Exception):  # type: ignore[misc,name-defined]

@@ -27,7 +27,7 @@ CallKey = tuple[bool, CallName]
 
 
 class StoredCall(msgspec.Struct, frozen=True, kw_only=True, eq=False):
-    """An event of the kind ``call``. ``campaigns.sweep.calls.Observed`` describes its fields."""
+    """An event of the kind ``call``. ``sweeps.calls.Observed`` describes its fields."""
 
     time_ns: int
     caller: str

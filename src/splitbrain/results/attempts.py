@@ -1,7 +1,7 @@
 """The text of the verdict of one attempt of a sweep.
 
 Besides its history, an attempt has an event of the kind ``call`` for each call between services.
-``campaigns.sweep.attempts.storage`` writes them.
+``sweeps.attempts.storage`` writes them.
 """
 
 from __future__ import annotations

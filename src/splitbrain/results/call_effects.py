@@ -7,7 +7,7 @@ from typing import Final
 
 
 class CallEffect(StrEnum):
-    """The values are stored. ``campaigns.sweep.attempts.effects`` chooses one."""
+    """The values are stored. ``sweeps.attempts.effects`` chooses one."""
 
     SUCCEEDED = "succeeded"
     COMMITTED = "committed"

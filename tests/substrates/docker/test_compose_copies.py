@@ -14,12 +14,12 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.campaigns.sweep.applications import compose
-from splitbrain.campaigns.sweep.applications.application import Bypass
-from splitbrain.campaigns.sweep.applications.compose import ComposeApplication
 from splitbrain.contracts.testbed import NullJournal
 from splitbrain.errors import NodeFailed, NotInstalled, RequestError
 from splitbrain.substrates.docker.image import image_tag
+from splitbrain.sweeps.applications import compose
+from splitbrain.sweeps.applications.application import Bypass
+from splitbrain.sweeps.applications.compose import ComposeApplication
 from tests.commands.conftest import wait_for
 
 pytestmark = [pytest.mark.docker, pytest.mark.processes]

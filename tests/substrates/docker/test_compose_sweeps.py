@@ -11,15 +11,15 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.campaigns.sweep.applications.compose import ComposeApplication
 from splitbrain.errors import NotInstalled, RequestError
 from splitbrain.substrates.docker.engine import RUN
 from splitbrain.substrates.docker.image import image_tag
+from splitbrain.sweeps.applications.compose import ComposeApplication
 from tests.commands.conftest import wait_for
 
 pytestmark = [pytest.mark.docker, pytest.mark.processes]
 EXAMPLE = Path(__file__).resolve().parents[3] / "examples" / "compose_shop"
-MAILER = Path(__file__).resolve().parents[2] / "campaigns" / "sweep" / "mailer.py"
+MAILER = Path(__file__).resolve().parents[2] / "sweeps" / "mailer.py"
 SHOP = (
     *("sweep", "--compose", "compose.yaml", "--compose", "override.yaml"),
     *("--act", "curl -fsX PUT {web}/orders/1", "--check", "./check.sh {bank}"),

@@ -8,7 +8,6 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from splitbrain.campaigns.sweep.replay import Repetition, repetition_of, run_quietly
 from splitbrain.campaigns.verify.trials import Trial
 from splitbrain.checkers.runs.attempts import FAILED_CHECK, PROGRAM_DOWN, name_of
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
@@ -27,6 +26,7 @@ from splitbrain.results.stored_sweeps import (
     sweep_of,
 )
 from splitbrain.results.sweeps import AttemptRecord, SweepRecord, attempt_directory
+from splitbrain.sweeps.replay import Repetition, repetition_of, run_quietly
 
 
 class _Calls(NamedTuple):

@@ -1,0 +1,519 @@
+"""The attempts without faults, from which a sweep is planned.
+
+1. The first attempt warms up the test's own caches, and watches the idle application.
+2. If it leaves a doubt about which calls the test causes, a *control* attempt follows. That watches
+   the idle application for longer, and may delay the checks until background work has ended.
+3. Two or three recordings provide the calls for the plan.
+4. If a program has written just after it was ready, one more recording extends its startup.
+
+If the first start is worth saving, steps 2 and 3 begin from a snapshot. They are repeated without it
+if the test does not pass from it, or makes other calls. All steps are repeated without the tracers if
+the test passes only without them. Steps 2 and 3 are also repeated if they show that words in the
+names of calls are random, which the proxy then masks.
+"""
+
+from __future__ import annotations
+
+import copy
+import math
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+from itertools import chain
+from typing import Final
+
+from splitbrain.checkers.runs.attempts import ACT
+from splitbrain.nemesis.triggers.call_points import Name
+from splitbrain.results.verdict_layout import Label
+from splitbrain.sweeps.attempts.attempt import NextAttempt, Study, SweepAttempt
+from splitbrain.sweeps.calls import (
+    CLIENT,
+    NO_FAULTS,
+    Observed,
+)
+from splitbrain.sweeps.observing import passivity
+from splitbrain.sweeps.observing.random_names import rename
+from splitbrain.sweeps.observing.snapshot import FAILED, difference, objection_remark
+from splitbrain.sweeps.observing.traffic import Habits
+from splitbrain.sweeps.planning import decisions, gaps, timers
+from splitbrain.sweeps.planning.leaks import FirstCalls
+from splitbrain.sweeps.planning.storing import storing_programs
+from splitbrain.sweeps.remarks import COUNTED, Reason, Remark
+from splitbrain.sweeps.searching.servers import plan_server_faults
+from splitbrain.sweeps.searching.trials import Attempts, SweepTrials, Tried
+
+_IDLE_S: Final = 2.2
+"""How long the first attempt watches the application before the test."""
+_MARGIN_S: Final = 0.5
+_STARTUP_RECORDINGS: Final = 2
+
+
+class _BadSnapshotError(Exception):
+    """The recordings must be repeated without the snapshot. The argument is the objection."""
+
+
+class _TracerError(Exception):
+    """The test passes only without the tracers. The argument describes its failure."""
+
+
+class _RandomNamesError(Exception):
+    """The recordings must be repeated, because the proxy now masks further parts of names."""
+
+
+class _Checkpoint:
+    """What the sweep had learned before it tried the snapshot, including its first attempt."""
+
+    def __init__(self, trials: SweepTrials, first: SweepAttempt | None) -> None:
+        self._trials = trials
+        self.first = first
+        self._habits = copy.deepcopy(trials.habits)
+        self._findings = copy.deepcopy(trials.findings)
+        self._may_preload = trials.may_preload
+        self._longest_s = trials.longest_s
+
+    def restore(self) -> None:
+        trials, habits = self._trials, self._trials.habits
+        habits.idle = self._habits.idle
+        habits.lookup = self._habits.lookup
+        habits.work_s = self._habits.work_s
+        habits.late_polls = self._habits.late_polls
+        habits.unprompted = self._habits.unprompted
+        habits.failed_preparations = self._habits.failed_preparations
+        vars(trials.findings).update(vars(self._findings))
+        trials.may_preload = self._may_preload
+        trials.longest_s = self._longest_s
+        trials.first_calls = None
+
+
+class HabitRecorder:
+    """Learns the application's habits, and fills the plan."""
+
+    def __init__(self, trials: SweepTrials) -> None:
+        self._trials = trials
+        self._application = trials.application
+        self._settings = trials.settings
+        self._habits = trials.habits
+        self._findings = trials.findings
+        self._checkpoint = _Checkpoint(trials, None)
+        self._may_try_snapshot = False
+        self._has_used_snapshot = False
+
+    def record(self) -> Attempts[bool]:
+        """Run the test without faults, and return whether the sweep could be planned."""
+        is_planned = yield from self._record_under_any_tracer()
+        if objection := self._habits.snapshot.objection:
+            self._findings.remarks.append(objection_remark(objection))
+        if passive := self._application.passive:
+            self._findings.remarks.append(passivity.assumption(passive))
+        if self._habits.lookup is not None:
+            self._findings.remarks += [
+                Remark(Label.ASSUMED, text) for text in self._habits.lookup.doubts
+            ]
+        return is_planned
+
+    def _record_under_any_tracer(self) -> Attempts[bool]:
+        while True:
+            beginning = self._checkpoint
+            try:
+                return (yield from self._record_from_any_start())
+            except _TracerError as error:
+                beginning.restore()
+                habits = self._habits
+                vars(habits).update(vars(Habits(habits.exclusions)))
+                self._trials.give_up_tracers(str(error))
+                self._trials.disowns_attempts = True
+                self._checkpoint = _Checkpoint(self._trials, None)
+
+    def _record_from_any_start(self) -> Attempts[bool]:
+        self._may_try_snapshot = self._settings.snapshot and self._trials.only is None
+        self._has_used_snapshot = False
+        try:
+            return (yield from self._watch(self._record_all(None)))
+        except _BadSnapshotError as error:
+            self._checkpoint.restore()
+            self._habits.snapshot.give_up(str(error))
+            self._may_try_snapshot = False
+            self._has_used_snapshot = False
+            return (yield from self._watch(self._record_all(self._checkpoint.first)))
+
+    def _decide(self, request: NextAttempt) -> Attempts[Tried | None]:
+        tried = yield from self._trials.decide(request)
+        if self._trials.is_traced and self._trials.tracer_failures:
+            raise _TracerError(self._trials.tracer_failures.pop().record.text)
+        return tried
+
+    def _watch(self, attempts: Attempts[bool]) -> Attempts[bool]:
+        """Pass attempts through, and end them if they refute the snapshot or a passive service."""
+        request = next(attempts)
+        while True:
+            tried = yield request
+            if violations := tried.attempt.passivity.violations:
+                self._findings.obstacle = passivity.violation_gap(violations)
+                return False
+            self._check_snapshot(request, tried)
+            try:
+                request = attempts.send(tried)
+            except StopIteration as end:
+                return bool(end.value)
+
+    def _check_snapshot(self, request: NextAttempt, tried: Tried) -> None:
+        trials, attempt, snapshot = self._trials, tried.attempt, self._habits.snapshot
+        if self._has_used_snapshot and snapshot.state == "unused":
+            raise _BadSnapshotError(snapshot.objection)
+        if attempt.saved_start is not None and trials.first_calls is not None:
+            trials.first_calls.compare(attempt.saved_start.calls)
+        if attempt.is_from_snapshot:
+            self._has_used_snapshot = True
+        delays_checks = request.study is not None and bool(request.study.pauses_s)
+        is_preloaded = trials.may_preload and trials.first_calls is not None
+        gets_second_chance = delays_checks or is_preloaded
+        if attempt.is_from_snapshot and tried.result != "passed" and not gets_second_chance:
+            raise _BadSnapshotError(FAILED)
+
+    def _record_all(self, first: SweepAttempt | None) -> Attempts[bool]:
+        if first is None:
+            first = yield from self._record_first()
+        if first is None:
+            return False
+        self._trials.first_calls = FirstCalls(_tested_calls(first), self._habits.idle)
+        if self._may_try_snapshot and not first.is_from_snapshot:
+            self._consider_snapshot(first)
+        while True:
+            try:
+                return (yield from self._record_others(first))
+            except _RandomNamesError:
+                self._rename(first)
+
+    def _check_names(self) -> None:
+        if self._trials.learn_random_names():
+            raise _RandomNamesError
+
+    def _rename(self, first: SweepAttempt) -> None:
+        """The first attempt is not repeated, because only it can show that state has leaked."""
+        names = self._habits.random_names
+        if first.saved_start is not None:
+            rename(first.saved_start.calls, names)
+        for call in rename(first.traffic.all_calls, names):
+            if call.is_idle:
+                self._habits.idle.learn(call)
+
+    def _record_others(self, first: SweepAttempt) -> Attempts[bool]:
+        if self._needs_control(first) and not (yield from self._make_control(first)):
+            return False
+        if self._trailing_writes(first):
+            self._reject_trailing_writes(first)
+            return False
+        recordings = list[SweepAttempt]()
+        is_single = self._trials.only is not None
+        while not is_single and _needs_another(recordings):
+            recording = yield from self._record()
+            if recording is None:
+                return False
+            recordings.append(recording)
+        self._check_names()
+        self._mark_idle(first.traffic.all_calls)
+        first_starts: list[SweepAttempt] | None = recordings
+        if self._has_used_snapshot:
+            first_starts = yield from self._compare_starts(first, recordings)
+        if first_starts is None:
+            return False
+        late_writes = yield from self._find_late_writes(first, first_starts)
+        self._make_plan(first, recordings, first_starts, late_writes)
+        self._check_exclusions(first, recordings)
+        return True
+
+    def _check_exclusions(
+        self, first: SweepAttempt, recordings: Sequence[SweepAttempt]
+    ) -> None:
+        """A write that only some recordings have may be a slow heartbeat."""
+        if not recordings:
+            return
+        protected = self._application.protected
+        writes = set.intersection(*map(_caused_writes, recordings))
+        unprotected = sorted(name for name in writes if name.caller not in protected)
+        idle = [call.name for call in first.traffic.all_calls if call.is_idle]
+        for pattern, hidden in self._habits.exclusions.hidden_writes(unprotected, idle):
+            self._findings.remarks += gaps.hidden_write_remarks(pattern, hidden)
+
+    def _find_late_writes(
+        self, first: SweepAttempt, first_starts: Sequence[SweepAttempt]
+    ) -> Attempts[list[Observed]]:
+        """Return the writes that programs make by themselves, just after they are ready.
+
+        An extended startup separates them from those that a setup or a fixture causes.
+        """
+        settings, idle = self._settings, self._habits.idle
+        if not (first_starts and settings.startup and settings.depth == "full"):
+            return []
+        usual = {call.point for start in first_starts for call in start.traffic.startup_calls}
+        suspects = timers.late_writes(first.traffic.early_calls, usual, idle)
+        services = (
+            frozenset(call.name.caller for call in suspects) - self._application.protected
+        )
+        if not (services and settings.faults):
+            return []
+        request = NextAttempt(NO_FAULTS, "recording", origin="first-start", extended=services)
+        tried = yield from self._trials.make(request)
+        if tried.result != "passed":
+            text = (
+                "the writes just after the startup, because waiting for them made the test fail"
+            )
+            self._findings.remarks.append(Remark(Label.UNTESTED, text))
+            return []
+        writes = timers.late_writes(tried.attempt.traffic.startup_calls, usual, idle)
+        return [replace(call, is_idle=False, is_poll=False) for call in writes]
+
+    def _reject_trailing_writes(self, first: SweepAttempt) -> None:
+        if first.is_from_snapshot:
+            raise _BadSnapshotError(FAILED)
+        text = "the application was still writing after the test had ended"
+        self._findings.obstacle = Reason(
+            "unchecked", text, "check the result with sweep.eventually"
+        )
+
+    def _record_first(self) -> Attempts[SweepAttempt | None]:
+        """Make the first attempt, and return it if the test can be swept."""
+        request = NextAttempt(NO_FAULTS, "recording", Study(_IDLE_S))
+        if self._may_try_snapshot and self._settings.depth != "full":
+            request = request._replace(origin="cheapest")
+        tried = yield from self._decide(request)
+        if tried is None:
+            return None
+        if self._has_calls(tried.attempt):
+            return tried.attempt
+        if tried.attempt.is_from_snapshot:
+            raise _BadSnapshotError(FAILED)
+        return None
+
+    def _mark_idle(self, calls: Sequence[Observed]) -> None:
+        """The calls of the first attempt were made before all idle calls were known."""
+        for call in calls:
+            call.is_idle = self._habits.idle.includes(call)
+
+    def _consider_snapshot(self, first: SweepAttempt) -> None:
+        """Let the next attempt try a snapshot, if the first start has done enough work."""
+        snapshot, start = self._habits.snapshot, first.own_start
+        self._mark_idle(start.calls)
+        if start.is_worth_saving and first.saved_start is None and not snapshot.objection:
+            self._checkpoint = _Checkpoint(self._trials, first)
+            snapshot.state = "trial"
+            snapshot.omitted_setups = self._application.setups & start.storing()
+
+    def _compare_starts(
+        self, first: SweepAttempt, recordings: Sequence[SweepAttempt]
+    ) -> Attempts[list[SweepAttempt] | None]:
+        """Return further recordings after a first start, as far as they are needed.
+
+        They provide the calls of the startup, and show whether a difference is a coincidence.
+        """
+        summary = (
+            "the test behaves the same after a second start (attempts begin from a snapshot)"
+        )
+        text = summary
+        first_starts = list[SweepAttempt]()
+        if first.is_from_snapshot:
+            text += "; it has never run after a first start"
+        else:
+            later = [attempt.traffic.calls for attempt in recordings]
+            count = 1 if difference([first.traffic.calls], later) else 0
+            if self._settings.depth == "full" and self._settings.startup:
+                count = _STARTUP_RECORDINGS
+            for _ in range(count):
+                request = NextAttempt(NO_FAULTS, "recording", origin="first-start")
+                tried = yield from self._decide(request)
+                if tried is None:
+                    return None
+                first_starts.append(tried.attempt)
+            self._check_names()
+            earlier = [attempt.traffic.calls for attempt in (first, *first_starts)]
+            if objection := difference(earlier, later):
+                raise _BadSnapshotError(objection)
+        text += "; snapshot=False injects all faults after a first start"
+        self._findings.remarks.append(Remark(Label.ASSUMED, text, summary))
+        return first_starts
+
+    def look_for_timers(self) -> Attempts[None]:
+        """Make a last control attempt, which shows whether a timer causes a call without the test."""
+        tried = yield from self._trials.decide(
+            NextAttempt(NO_FAULTS, "recording", self._control())
+        )
+        if tried is not None:
+            self._trials.plan.account(NO_FAULTS, _tested_calls(tried.attempt))
+
+    def _record(self, study: Study | None = None) -> Attempts[SweepAttempt | None]:
+        tried = yield from self._decide(NextAttempt(NO_FAULTS, "recording", study))
+        return None if tried is None else tried.attempt
+
+    def _has_calls(self, first: SweepAttempt) -> bool:
+        """Return whether a test that passes without faults can be swept, or else record why not."""
+        if not first.traffic.is_armed:
+            text = "the test has no action"
+            advice = "perform an action with sweep.act or sweep.race"
+        elif all(call.is_idle for call in first.traffic.calls):
+            text = "the test's actions caused no call through the proxy"
+            advice = "connect to the services at the URLs that the sweep provides"
+            if not self._application.services:
+                text = "the action changed no file in {data}"
+                advice = "make the command keep its files in {data}"
+            if self._settings.exclude:
+                advice += ", or exclude fewer calls"
+        else:
+            return True
+        self._findings.obstacle = Reason("vacuous", text, advice)
+        self._findings.gaps += self._trials.bypasses.gaps()
+        return False
+
+    def _needs_control(self, first: SweepAttempt) -> bool:
+        return bool(
+            self._habits.idle.writing
+            or self._habits.catalog.writing_views  # a poll may query one
+            or self._trailing_writes(first)
+            or self._observed_writes(first)
+        )
+
+    def _trailing_writes(self, first: SweepAttempt) -> list[Observed]:
+        """Return the writes after the end of the test, whose result it cannot have checked."""
+        writes = []
+        for call in first.trailing_calls:
+            has_ended = bool(call.outcome) or not call.has_reply
+            if not (call.needs_fault and has_ended) or self._habits.idle.includes(call):
+                continue
+            if call.has_effect or call.name.caller not in self._application.protected:
+                writes.append(call)
+        return writes
+
+    def _observed_writes(self, attempt: SweepAttempt) -> list[Observed]:
+        """Return the possible writes after an action that have been attributed to a check."""
+        acted_ns = _acted_ns(attempt)
+        writes = []
+        for call in attempt.traffic.all_calls:
+            if call.is_excluded or call.name.caller in self._application.protected:
+                continue
+            is_during_check = call.is_observer and call.sent_ns > acted_ns
+            is_own_read = call.node == CLIENT and not call.writes
+            if is_during_check and call.needs_fault and not is_own_read:
+                writes.append(call)
+        return writes
+
+    def _control(self, pauses_s: Sequence[float] = ()) -> Study:
+        """If polls began with the test, the first attempt has mostly waited for their end."""
+        limit_s = self._settings.recovery_s if self._habits.late_polls else math.inf
+        idle_s = min(self._trials.longest_s, _IDLE_S + limit_s) + _MARGIN_S
+        return Study(idle_s, [min(pause_s, limit_s) + _MARGIN_S for pause_s in pauses_s])
+
+    def _make_control(self, first: SweepAttempt) -> Attempts[bool]:
+        """Show which calls do not depend on the test's actions, or on its checks."""
+        observed = self._observed_writes(first)
+        if observed:
+            request = NextAttempt(NO_FAULTS, "recording", self._control(first.gaps_s))
+            tried = yield from self._trials.make(request)
+            self._learn_unprompted(first, tried.attempt, observed)
+            if tried.result == "passed":
+                return True
+            text = (
+                "checks cause the calls that accompany them; the test fails if they are delayed"
+            )
+            self._findings.remarks.append(Remark(Label.ASSUMED, text, COUNTED))
+        control = yield from self._record(self._control())
+        return control is not None
+
+    def _learn_unprompted(
+        self, first: SweepAttempt, control: SweepAttempt, observed: Sequence[Observed]
+    ) -> None:
+        """Find the calls that have accompanied a check, but also occur if the check is delayed."""
+        usual = Counter(call.fingerprint for call in first.traffic.calls)
+        delayed = Counter(call.fingerprint for call in control.traffic.calls)
+        additional = delayed - usual
+        self._habits.unprompted = {call.fingerprint for call in observed} & additional.keys()
+        before_action = [
+            call for call in control.traffic.all_calls if call.sent_ns < _acted_ns(control)
+        ]
+        if writes := gaps.background_writes(control.paused_calls, before_action):
+            self._findings.gaps.append(gaps.background_gap(writes))
+
+    def _make_plan(
+        self,
+        first: SweepAttempt,
+        recordings: Sequence[SweepAttempt],
+        first_starts: Sequence[SweepAttempt],
+        late_writes: Sequence[Observed],
+    ) -> None:
+        """``first_starts`` are the recordings that have not begun from the snapshot."""
+        application, plan, findings = self._application, self._trials.plan, self._findings
+        self._trials.unkillable.update(
+            name
+            for name, nodes in application.services.items()
+            if set(nodes).isdisjoint(application.programs)
+        )
+        last = recordings[-1] if recordings else first
+        self._habits.writes = [call for call in last.traffic.calls if _is_expected_write(call)]
+        findings.is_inspected = bool(last.traffic.stage or last.traffic.is_inspected)
+        self._habits.actions = last.actions
+        own_writes = [call.writes for call in last.traffic.calls if call.node == CLIENT]
+        self._habits.reads_own_write = any(own_writes) and not own_writes[-1]
+        findings.has_race = any(last.actions)
+        start = first.saved_start if first.is_from_snapshot else first.own_start
+        assert start is not None
+        seen = list(
+            chain(start.calls, *(each.traffic.all_calls for each in (first, *recordings)))
+        )
+        storing = storing_programs(seen, application.given_data)
+        plan.storing = storing - application.protected - self._trials.unkillable
+        self._habits.storing = plan.storing
+        plan_server_faults(self._trials, last, seen)
+        plan.add_recordings([attempt.traffic.calls for attempt in recordings or [first]])
+        self._mark_idle(start.calls)
+        plan.add_startups(
+            [start.startup_calls, *(attempt.traffic.startup_calls for attempt in first_starts)]
+        )
+        plan.add_late_writes(late_writes)
+        plan.add_orders("", last.choices)
+        for recording in dict.fromkeys((*recordings, *first_starts)):
+            plan.account(NO_FAULTS, recording.traffic.all_calls)
+        if recordings and self._trials.first_calls is not None:
+            plan.add_first_calls(self._trials.first_calls.surplus())
+        unswept = [(call, plan.scope_reason(call)) for call in first.traffic.all_calls]
+        unswept += [(call, decisions.after_test(call)) for call in first.trailing_calls]
+        plan.ledger.tally((call, reason) for call, reason in unswept if reason)
+        if first.is_from_snapshot:
+            plan.account(NO_FAULTS, start.calls)
+
+
+def _acted_ns(attempt: SweepAttempt) -> int:
+    """Return when the first action began."""
+    return min((op.time_ns for op in attempt.ops if op.f == ACT), default=attempt.ended_ns)
+
+
+def _caused_writes(attempt: SweepAttempt) -> set[Name]:
+    """Return the writes that the actions have caused, including the excluded ones."""
+    acted_ns = _acted_ns(attempt)
+    return {
+        call.name
+        for call in attempt.traffic.all_calls
+        if call.sent_ns > acted_ns
+        and call.has_effect
+        and not (call.is_observer or call.is_notice)
+    }
+
+
+def _tested_calls(attempt: SweepAttempt) -> list[Observed]:
+    return [call for call in attempt.traffic.all_calls if call.sent_ns <= attempt.ended_ns]
+
+
+def _is_expected_write(call: Observed) -> bool:
+    """Whether a call shows that work has been done. A GET request can also have an effect."""
+    is_done = call.outcome == "data" and call.needs_fault and not call.is_idle
+    return call.has_effect or (is_done and call.protocol in ("http", "grpc"))
+
+
+def _needs_another(recordings: Sequence[SweepAttempt]) -> bool:
+    """Two recordings suffice if they agree. Otherwise, a third shows which calls are usual."""
+    return len(recordings) < 2 or (len(recordings) == 2 and _differ(recordings))
+
+
+def _differ(recordings: Sequence[SweepAttempt]) -> bool:
+    points = {
+        frozenset(call.point for call in attempt.traffic.calls if not call.is_idle)
+        for attempt in recordings
+    }
+    return len(points) > 1

@@ -1,0 +1,141 @@
+"""The lines of a verdict about the kinds of faults that apply to a test, but were not tried."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import Final
+
+from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
+from splitbrain.results.attempts import FAULT_NOUNS
+from splitbrain.results.sweeps import DEPTHS
+from splitbrain.results.text import and_list
+from splitbrain.results.verdict_layout import Label
+from splitbrain.substrates.proxy.protocols.base import LOST_ACK
+from splitbrain.sweeps.calls import (
+    CLIENT,
+    DATA_LOSS,
+    DEFAULT_FAULTS,
+    DISK_FAULTS,
+    FAULT_SIDES,
+    ON_REQUEST,
+    REDELIVERY,
+    WEBHOOK_REDELIVERY,
+    AttemptSchedule,
+)
+from splitbrain.sweeps.planning.findings import SweepFindings
+from splitbrain.sweeps.planning.ledger import CallEntry
+from splitbrain.sweeps.planning.plan import SweepPlan
+from splitbrain.sweeps.remarks import OMITTED, Remark
+from splitbrain.sweeps.settings import SweepSettings
+from splitbrain.sweeps.verdicts.flags import Flags
+from splitbrain.sweeps.verdicts.tested import covered_calls
+
+_STALLS: Final = ("late-request", "pause", "partition", "silent-partition")
+_FAMILIES: Final = {
+    **dict.fromkeys(("late-request", "pause"), "stalls"),
+    **dict.fromkeys(("partition", "silent-partition"), "partitions"),
+    **{
+        fault: "HTTP errors" if error.name.isdigit() else "database errors"
+        for fault, error in ERROR_FAULTS.items()
+    },
+}
+"""The names by which the brief form joins similar faults."""
+
+
+def faults_in(schedules: Iterable[AttemptSchedule]) -> set[str]:
+    return {step.fault for schedule in schedules for step in schedule.steps}
+
+
+def untried_remarks(
+    findings: SweepFindings, plan: SweepPlan, settings: SweepSettings, flags: Flags
+) -> Iterator[Remark]:
+    """Name each kind of fault with the setting that enables it."""
+    made = faults_in([*findings.passed, *(attempt.schedule for _, attempt in findings.doubts)])
+    yield from _unreached(plan, made, flags)
+    yield from _not_chosen(findings, plan, settings, flags)
+    if not made.isdisjoint(_STALLS):
+        yield Remark(Label.UNTESTED, f"stalls of more than {settings.stall_s:g} s (stall_s)")
+    yield from _impossible(findings, plan, settings)
+    yield from (Remark(Label.UNTESTED, text) for text in sorted(findings.limits))
+
+
+def _unreached(plan: SweepPlan, made: Collection[str], flags: Flags) -> Iterator[Remark]:
+    """Name the faults that only a greater depth, or more time, would inject."""
+    depths: dict[str, int] = {}
+    for schedule in reversed(plan.remaining):  # the shallowest attempt with a fault comes last
+        depths |= dict.fromkeys(faults_in([schedule]), plan.depth_of(schedule))
+    missing = [name for name in FAULT_SIDES if name in depths and name not in made]
+    planned = [name for name in missing if depths[name] <= plan.depth]
+    if planned:
+        yield _unreached_remark(planned, made, "in the attempts that remain")
+    if deeper := [name for name in missing if name not in planned]:
+        depth = DEPTHS[max(depths[name] for name in deeper)]
+        yield _unreached_remark(deeper, {*made, *planned}, f"{flags.depth} {depth}")
+
+
+def _unreached_remark(names: Sequence[str], earlier: Collection[str], setting: str) -> Remark:
+    families = list(dict.fromkeys(_family(name, earlier) for name in names))
+    return Remark(
+        Label.UNTESTED, f"{and_list(names)} ({setting})", f"{and_list(families)} ({setting})"
+    )
+
+
+def _family(fault: str, made: Collection[str]) -> str:
+    family = _FAMILIES.get(fault, FAULT_NOUNS[fault][1])
+    has_begun = any(_FAMILIES.get(other) == family for other in made)
+    return f"other {family}" if has_begun else family
+
+
+def _not_chosen(
+    findings: SweepFindings, plan: SweepPlan, settings: SweepSettings, flags: Flags
+) -> Iterator[Remark]:
+    applicable = plan.applicable_faults()
+    if not (findings.has_disks and plan.storing):
+        applicable.difference_update(DISK_FAULTS)
+    applicable.difference_update(settings.faults)
+    defaults = [name for name in DEFAULT_FAULTS if name in applicable]
+    others = [name for name in ON_REQUEST if name in applicable]
+    if defaults or others:
+        briefly = [*defaults, *others] if len(defaults) < 3 else ["the other defaults", *others]
+        yield Remark(
+            Label.UNTESTED,
+            f"{and_list([*defaults, *others])} ({flags.nemesis})",
+            f"{and_list(briefly)} ({flags.nemesis})",
+        )
+
+
+def _impossible(
+    findings: SweepFindings, plan: SweepPlan, settings: SweepSettings
+) -> Iterator[Remark]:
+    """Name the faults that no setting enables, because the test or the application prevents them."""
+    applicable = plan.applicable_faults()
+    calls = [entry.call for entry in covered_calls(plan)]
+    for (fault, server), reason in findings.spared.items():
+        if fault in settings.faults:
+            yield Remark(Label.UNTESTED, f"{FAULT_NOUNS[fault][1]} at {server} ({reason})")
+    has_acks = any(LOST_ACK in call.errors for call in calls)
+    if has_acks and REDELIVERY in settings.faults and REDELIVERY not in applicable:
+        yield Remark(Label.UNTESTED, "redelivery out of order (the test needs two messages)")
+    if any(call.is_file and call.node == CLIENT for call in calls):
+        yield Remark(
+            Label.UNTESTED, "disk faults at the action's files, which sweeps cannot inject"
+        )
+    if plan.storing and not findings.has_disks:
+        yield Remark(Label.UNTESTED, "disk faults, which need a stack", OMITTED)
+    if WEBHOOK_REDELIVERY in settings.faults and any(map(_lacks_copy, plan.ledger.entries)):
+        text = "the repetition of requests with HTTP/2, an Expect header or over 64 KB"
+        yield Remark(Label.UNTESTED, text)
+    absent = set(settings.faults) - applicable - {fault for fault, _ in findings.spared}
+    if DATA_LOSS in absent:
+        yield Remark(
+            Label.WARNING, f"{DATA_LOSS} was never injected; it needs a cache or a broker"
+        )
+    if WEBHOOK_REDELIVERY in absent and findings.has_check:
+        text = f"{WEBHOOK_REDELIVERY} was never injected; no action made a write that it can repeat"
+        yield Remark(Label.WARNING, text)
+
+
+def _lacks_copy(entry: CallEntry) -> bool:
+    call = entry.call
+    is_webhook = call.node == CLIENT and call.protocol == "http" and call.has_effect
+    return is_webhook and not (call.is_repeatable or call.is_observer)
