@@ -338,5 +338,5 @@ def test_a_known_finding_of_a_suite_recurs_and_is_still_accepted():
     command = f"{sys.executable} -m {finding['failures'][0]['command']}"
     done = subprocess.run(command, shell=True, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
-    (repeated,) = read_json(STORE / "suite/latest/suite.json")["findings"]
+    (repeated,) = read_json(STORE / "latest/sweep.json")["findings"]
     assert (repeated["id"], repeated["is_known"]) == ("shop-order", True)

@@ -16,6 +16,7 @@ import pytest
 from splitbrain.errors import RequestError
 from splitbrain.substrates.tools.procfs import find_program
 from splitbrain.sweeps.suite.expected import environment_of, servers_of
+from tests.sweeps.test_diffs import git
 
 PROJECTS = Path(__file__).with_name("suites")
 STACK = """
@@ -45,7 +46,7 @@ def execute(directory, program, *arguments):
 
 
 def latest(project):
-    return json.loads((project / "store/suite/latest/suite.json").read_text())
+    return json.loads((project / "store/latest/sweep.json").read_text())
 
 
 def harms(record):
@@ -167,6 +168,7 @@ def notify():
     thread.start()
     return thread
 """
+SWALLOWING_SHOP = SHOP.replace("suppress()", "suppress(redis.RedisError)")
 SHOP_TESTS = """
 import time, pytest, shop, splitbrain as sb
 
@@ -222,10 +224,89 @@ def test_a_known_finding_covers_only_its_own_callers(shop):
     assert execute(shop, *sweep, "-k", "visit").returncode == 1
     assert execute(shop, "splitbrain", "known", "shop-put").returncode == 0
     assert execute(shop, *sweep).returncode == 0
-    (shop / "shop.py").write_text(SHOP.replace("suppress()", "suppress(redis.RedisError)"))
+    (shop / "shop.py").write_text(SWALLOWING_SHOP)
     done = execute(shop, *sweep)
     assert done.returncode == 1
     assert "test_order failed" in done.stdout
+
+
+@needs_redis
+@pytest.mark.processes
+@pytest.mark.skipif(not shutil.which("git"), reason="git is not installed")
+def test_a_diff_selects_the_callers_that_it_touches_and_has_a_report(shop):
+    for arguments in (["init", "-b", "main"], ["add", "."], ["commit", "-m", "Begin"]):
+        git(shop, *arguments)
+    (shop / "shop.py").write_text(SWALLOWING_SHOP)
+    sweep = ["pytest", "--splitbrain-sweep=redis", "--splitbrain-depth=writes"]
+    sweep += ["--splitbrain-diff", "main", "--splitbrain-resume"]
+    done = execute(shop, *sweep)
+    assert done.returncode == 1
+    assert "starting from the beginning" in done.stdout + done.stderr
+    [finding] = latest(shop)["findings"]
+    assert {each["test"] for each in finding["failures"]} == {"test_shop.py::test_order"}
+    page = (shop / "store/latest/report.html").read_text()
+    assert "shop-put, at shop.py:7" in page
+    assert "✕ failed" in page
+
+    done = execute(shop, *sweep)
+    assert (done.returncode, latest(shop)["findings"]) == (1, [finding])
+    assert "this includes the results of" in done.stdout
+    (shop / "shop.py").write_text(SHOP)
+    done = execute(shop, *sweep)
+    assert done.returncode == 0
+    assert "all call sites are outside the diff" in done.stdout
+
+
+@needs_redis
+@pytest.mark.processes
+@pytest.mark.deep
+def test_verify_follows_a_finding_through_edits(shop):
+    (shop / "shop.py").write_text(SWALLOWING_SHOP)
+    assert execute(shop, "pytest", "--splitbrain-sweep=redis", "-k", "order").returncode == 1
+    sweep = (shop / "store/latest").resolve()
+    assert execute(shop, "splitbrain", "replay", sweep).returncode == 1
+    (shop / "shop.py").write_text(f"\n\n{SWALLOWING_SHOP}")
+    assert execute(shop, "splitbrain", "verify", "shop-put").returncode == 1
+    (shop / "shop.py").write_text(
+        SWALLOWING_SHOP.replace('put("order")', 'client.set("order", 1)')
+    )
+    done = execute(shop, "splitbrain", "verify", sweep / "shop-put")
+    assert done.returncode == 3
+    assert "shop-save-order" in done.stdout
+    (shop / "shop.py").write_text(SHOP)
+    assert execute(shop, "splitbrain", "verify", sweep).returncode == 0
+
+
+MIGRATION = """
+import redis
+print("migrated", file=open("migrations", "a"))
+redis.Redis().set("schema", 1)
+"""
+MIGRATED_TEST = """
+import shop
+
+def test_cache():
+    assert shop.client.get("schema")
+    if not shop.client.exists("cache"):
+        shop.put("cache")
+"""
+
+
+@needs_redis
+@pytest.mark.processes
+def test_a_migration_runs_once_although_the_data_is_reset(shop):
+    (shop / "migrate.py").write_text(MIGRATION)
+    (shop / "test_cache.py").write_text(MIGRATED_TEST)
+    (shop / "migrations").touch()
+    sweep = ["pytest", "test_cache.py", "--splitbrain-sweep=redis", "--splitbrain-depth=writes"]
+    sweep += ["--splitbrain-writable=migrations", "--splitbrain-migrate"]
+    assert execute(shop, *sweep, f"{sys.executable} migrate.py").returncode == 0
+    assert latest(shop)["counts"]["faults_reported"] == 2
+    assert (shop / "migrations").read_text() == "migrated\n"
+    done = execute(shop, *sweep, "echo no such table; exit 7")
+    assert done.returncode == 4
+    assert "exited with status 7" in done.stderr
+    assert "no such table" in done.stderr
 
 
 @needs_redis
@@ -296,11 +377,18 @@ def test_a_client_that_discovers_its_server_still_gets_faults(project):
 
 
 @pytest.mark.parametrize(
-    "flag", ["--splitbrain-sweep=test_a.py", "--splitbrain-attempt=lost-reply at jobs.py:4"]
+    "flags",
+    [
+        "--splitbrain-sweep=test_a.py",
+        "'--splitbrain-attempt=lost-reply at jobs.py:4'",
+        "--splitbrain-diff=main",
+        "--splitbrain-sweep=redis --splitbrain-diff=main",
+        "--splitbrain-sweep=redis --splitbrain-shard=0/2",
+    ],
 )
-def test_a_mistaken_command_runs_no_test(project, flag):
+def test_a_mistaken_command_runs_no_test(project, flags):
     (project / "test_a.py").write_text("open('imported', 'w')")
-    assert execute(project, "pytest", flag).returncode in (2, 4)
+    assert execute(project, "pytest", *shlex.split(flags)).returncode in (2, 4)
     assert not (project / "imported").exists()
 
 

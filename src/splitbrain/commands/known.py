@@ -60,10 +60,11 @@ def command(finding: str, reason: str, file: Path | None, store: Path) -> None:
 def _entry_for(finding: str, store: Path, reason: str) -> KnownFinding:
     from splitbrain.results.findings.known import KnownFinding
     from splitbrain.results.findings.lookup import hunt_finding, with_record
-    from splitbrain.results.suite_sweeps import suite_finding
+    from splitbrain.results.stored_sweeps import site_finding
 
-    if at_call_site := suite_finding(finding, store):
-        return at_call_site.as_known(reason)
+    if at_call_site := site_finding(finding, store):
+        _, site = at_call_site
+        return site.as_known(reason)
     located = hunt_finding(finding, store)
     if located is None:
         raise RequestError(

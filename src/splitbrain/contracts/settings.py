@@ -471,7 +471,7 @@ def size_text(byte_count: int) -> str:
     return f"{size / 1024:.1f} TiB"
 
 
-def shard_of(text: str) -> tuple[int, int]:
+def shard_of(text: str, flag: str = "--shard") -> tuple[int, int]:
     """Parse ``I/N`` into the shard's number, starting at 1, and the number of shards.
 
     >>> shard_of("2/4")
@@ -483,6 +483,6 @@ def shard_of(text: str) -> tuple[int, int]:
     match = re.fullmatch(r"(\d{1,4})/(\d{1,4})", text, re.ASCII)
     if match is None or not 1 <= int(match[1]) <= int(match[2]):
         raise RequestError(
-            f"invalid value {text!r} for --shard: expected I/N with I from 1 to N, such as 2/4"
+            f"invalid value {text!r} for {flag}: expected I/N with I from 1 to N, such as 2/4"
         )
     return int(match[1]), int(match[2])

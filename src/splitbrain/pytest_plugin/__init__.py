@@ -54,6 +54,12 @@ _SANDBOX: Final = "SPLITBRAIN_SANDBOX"
 _REPETITION: Final = "splitbrain_repetition"
 _EXPECT_VALUES: Final = ("valid", "invalid", "unknown", "any")
 _OUTCOMES: Final = ("fail", "skip")
+_SUITE_FLAGS: Final = (
+    "--splitbrain-migrate",
+    "--splitbrain-diff",
+    "--splitbrain-shard",
+    "--splitbrain-resume",
+)
 _ON_FLAG: Final = re.compile(r"--on (\w+)")
 
 
@@ -115,6 +121,27 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "fault at each line that calls one",
     )
     group.addoption(
+        "--splitbrain-migrate",
+        metavar="COMMAND",
+        help="with --splitbrain-sweep, run this shell command on the empty servers before the tests",
+    )
+    group.addoption(
+        "--splitbrain-diff",
+        metavar="REF",
+        help="with --splitbrain-sweep, test only the calls that the changes since this Git branch "
+        "or commit touch",
+    )
+    group.addoption(
+        "--splitbrain-shard",
+        metavar="I/N",
+        help="with --splitbrain-sweep, divide the call sites into N shards, and test only shard I",
+    )
+    group.addoption(
+        "--splitbrain-resume",
+        action="store_true",
+        help="with --splitbrain-sweep, continue the latest sweep of the same code and tests",
+    )
+    group.addoption(
         "--splitbrain-minutes",
         metavar="N",
         type=float,
@@ -166,6 +193,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "splitbrain_results_dir", "directory in which runs are stored (default: store)"
     )
     parser.addini("splitbrain_sweep", "the default SERVERS of --splitbrain-sweep")
+    parser.addini("splitbrain_migrate", "the default COMMAND of --splitbrain-migrate")
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
@@ -236,6 +264,10 @@ def pytest_configure(config: pytest.Config) -> None:
             "--splitbrain-sweep must start before any conftest.py is loaded. "
             "Load the plugin with -p splitbrain.pytest_plugin, instead of with pytest_plugins"
         )
+    for flag in _SUITE_FLAGS:
+        is_given = config.getoption(flag) not in (None, False)
+        if is_given and config.getoption("--splitbrain-sweep") is None:
+            raise pytest.UsageError(f"{flag} requires --splitbrain-sweep")
     if config.getoption("--splitbrain-repeat") < 1:
         raise pytest.UsageError("invalid value for --splitbrain-repeat: expected at least 1")
     base_seed = getattr(config, "workerinput", {}).get(_BASE_SEED)

@@ -28,6 +28,8 @@ _LOADING_PLUGINS: Final = (
 """pytest has no option that ignores the plugins in ``addopts``."""
 _PATH_OPTIONS: Final = (
     "--splitbrain-sweep",
+    "--splitbrain-migrate",
+    "--splitbrain-diff",
     "--splitbrain-writable",
     "--splitbrain-results-dir",
 )

@@ -8,16 +8,20 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import pytest
 
 from splitbrain.env.platforms import require_platform
 from splitbrain.errors import CannotError, RequestError, SplitbrainError, report_unexpected
-from splitbrain.masking import mask, masked_command
+from splitbrain.masking import mask
+
+if TYPE_CHECKING:
+    from splitbrain.sweeps.suite.changes import Changes
 
 _BOOTSTRAP: Final = (
     "import json, sys; sys.path[:] = json.loads(sys.argv.pop(1)); "
@@ -40,12 +44,18 @@ class _Arguments(NamedTuple):
 
     servers: str
     servers_directory: str
+    migration: str
+    root: str
+    name: str
     argv: list[str]
     configuration: list[str]
     store: str
     minutes: float
     is_writes_only: bool
     only: list[str]
+    shard: str
+    diff: str | None
+    resumes: bool
     junit: str
     is_verbose: bool
 
@@ -85,6 +95,7 @@ def _launch(config: pytest.Config, store: Path) -> int:
     from splitbrain.substrates.sandbox.launch import run_in_sandbox
     from splitbrain.sweeps.observing.exclusions import Exclusions
     from splitbrain.sweeps.replay import split_configuration
+    from splitbrain.sweeps.suite.project import root_of
 
     options = config.known_args_namespace
     for name, flag in _INAPPLICABLE.items():
@@ -96,6 +107,12 @@ def _launch(config: pytest.Config, store: Path) -> int:
         )
     if options.splitbrain_depth == "full":
         raise RequestError("--splitbrain-sweep has only the depths writes and calls")
+    is_partial = options.splitbrain_shard or options.splitbrain_diff is not None
+    if options.splitbrain_attempt and (is_partial or options.splitbrain_resume):
+        raise RequestError(
+            "--splitbrain-attempt selects one call site, so it cannot be combined with "
+            "--splitbrain-diff, --splitbrain-shard or --splitbrain-resume"
+        )
     if options.splitbrain_no_sandbox:
         raise RequestError(
             "--splitbrain-sweep needs the sandbox, which leads the tests to its servers instead of "
@@ -113,12 +130,18 @@ def _launch(config: pytest.Config, store: Path) -> int:
     arguments = _Arguments(
         servers=servers,
         servers_directory=str(servers_directory),
+        migration=options.splitbrain_migrate or config.getini("splitbrain_migrate"),
+        root=str(root_of(config.rootpath)),
+        name=shlex.join(["pytest", *arguments_of(config)]),
         argv=session_argv(arguments_of(config)),
         configuration=[*configuration, f"--splitbrain-sweep={options.splitbrain_sweep}"],
         store=os.path.relpath(store) if is_below else str(store),
         minutes=_MINUTES if options.splitbrain_minutes is None else options.splitbrain_minutes,
         is_writes_only=options.splitbrain_depth == "writes",
         only=options.splitbrain_attempt or [],
+        shard="1/1" if options.splitbrain_shard is None else options.splitbrain_shard,
+        diff=options.splitbrain_diff,
+        resumes=options.splitbrain_resume,
         junit=os.path.expanduser(os.path.expandvars(getattr(options, "xmlpath", None) or "")),
         is_verbose=getattr(options, "verbose", 0) > 0,
     )
@@ -132,34 +155,73 @@ def main() -> int:
     return _reporting_errors(lambda: _sweep(_Arguments(*json.loads(sys.argv[1]))))
 
 
+def _version_and_changes(arguments: _Arguments) -> tuple[str, Changes | None]:
+    """Only ``--splitbrain-diff`` and ``--splitbrain-resume`` require a repository."""
+    from splitbrain.sweeps.suite.changes import Changes
+    from splitbrain.sweeps.suite.repository import Repository
+
+    repository = Repository(Path(arguments.root))
+    if arguments.diff is not None:
+        try:
+            base = repository.merge_base(arguments.diff)
+        except RequestError as error:
+            raise RequestError(
+                f"--splitbrain-diff found no common ancestor of {arguments.diff!r} and HEAD: {error}. "
+                "In CI, fetch the history of both, as with fetch-depth: 0"
+            ) from error
+        changes = Changes(repository.root, repository.old_contents(base))
+        return f"{repository.digest()} {base}", changes
+    try:
+        return repository.digest(), None
+    except RequestError as error:
+        if not arguments.resumes:
+            return "", None
+        raise RequestError(
+            f"--splitbrain-resume needs Git to detect changes to the code, but {error}"
+        ) from error
+
+
 def _sweep(arguments: _Arguments) -> int:
     from splitbrain.commands.sweep_display import SweepDisplay
+    from splitbrain.contracts.settings import shard_of
     from splitbrain.results.findings.known import DEFAULT_FILE, read_known
     from splitbrain.results.verdict_layout import Form
     from splitbrain.runner.checking.evaluation import EXIT_CODES
     from splitbrain.sweeps.parallel.copies import CopyCommand
-    from splitbrain.sweeps.replay import PYTEST_ATTEMPT
     from splitbrain.sweeps.settings import SweepSettings
-    from splitbrain.sweeps.suite.execution import SuiteRequest, sweep_suite
+    from splitbrain.sweeps.suite.execution import SuiteRequest, SuiteSweep
+    from splitbrain.sweeps.suite.migration import Migration
+    from splitbrain.sweeps.suite.scope import Scope
     from splitbrain.sweeps.suite.servers import suite_servers
 
-    request = SuiteRequest(
-        servers=suite_servers(arguments.servers, Path(arguments.servers_directory)),
-        command=CopyCommand(arguments.argv, Path.cwd(), dict(os.environ)),
-        store=Path(arguments.store),
-        minutes=SweepSettings.of({"minutes": arguments.minutes}).minutes,
+    minutes = SweepSettings.of({"minutes": arguments.minutes}).minutes
+    version, changes = _version_and_changes(arguments)
+    scope = Scope(
         is_writes_only=arguments.is_writes_only,
         only=arguments.only,
+        shard=shard_of(arguments.shard, "--splitbrain-shard"),
+        changes=changes,
+    )
+    servers = suite_servers(arguments.servers, Path(arguments.servers_directory))
+    if arguments.migration:
+        servers.migration = Migration(arguments.migration, 60 * minutes)
+    request = SuiteRequest(
+        name=arguments.name,
+        servers=servers,
+        command=CopyCommand(arguments.argv, Path.cwd(), dict(os.environ)),
+        configuration=arguments.configuration,
+        store=Path(arguments.store),
+        minutes=minutes,
+        scope=scope,
+        version=version,
+        resumes=arguments.resumes,
         known=read_known(DEFAULT_FILE) if DEFAULT_FILE.exists() else (),
-        repeat=lambda test, job: masked_command(
-            ["splitbrain", "pytest", test, *arguments.configuration, f"{PYTEST_ATTEMPT}={job}"]
-        ),
         junit=Path(arguments.junit) if arguments.junit else None,
         form=Form.of(verbose=arguments.is_verbose),
     )
     display = SweepDisplay()
     try:
-        verdict, text = sweep_suite(request, display)
+        verdict, text = SuiteSweep(request, display).run()
     finally:
         display.close()
     sys.stdout.write(f"{text}\n")

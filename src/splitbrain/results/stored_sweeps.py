@@ -19,6 +19,7 @@ from splitbrain.results.attempts import WORKLOAD, attempt_details, attempt_text
 from splitbrain.results.legacy import read_result
 from splitbrain.results.runs import StoredRun, is_at_work, is_run, read_spec
 from splitbrain.results.stored_result import StoredResult, with_fields
+from splitbrain.results.suite_sweeps import SiteFinding
 from splitbrain.results.sweeps import (
     DEPTHS,
     SWEEP_FILE,
@@ -104,6 +105,9 @@ def fault_counts(record: SweepRecord) -> Mapping[str, Mapping[str, int]]:
     """Count the faults of the attempts that passed or failed, as the verdict of a run does."""
     decided = (attempt for attempt in record.attempts if attempt.result in ("passed", "failed"))
     counts = Counter(fault.fault for attempt in decided for fault in attempt.faults)
+    for site in record.sites:
+        results = site.results.items()
+        counts.update(name for name, own in results if own not in ("missed", NOT_RUN, BEYOND))
     return {
         name: {"applied": n, "effective": n, "masked": 0, "no_effect": 0}
         for name, n in counts.items()
@@ -143,6 +147,29 @@ def read_sweep(directory: Path) -> SweepRecord:
 
 class _Format(msgspec.Struct):
     format: int = 1
+
+
+class _Findings(msgspec.Struct):
+    findings: tuple[SiteFinding, ...] = ()
+
+
+def site_finding(argument: str, store: Path) -> tuple[Path, SiteFinding] | None:
+    """Return the directory and the finding for ``SWEEP_DIRECTORY/ID``, or the latest with an ID."""
+    named = Path(argument)
+    if argument == named.name:
+        # Until 123e83cb, sweeps of existing tests had their own directory and file.
+        paths = [*store.glob(f"sweep/2*/{SWEEP_FILE}"), *store.glob("suite/2*/suite.json")]
+    else:
+        paths = [named.parent / SWEEP_FILE] if is_sweep(named.parent) else []
+    for path in sorted(paths, key=lambda each: each.parent.name, reverse=True):
+        try:
+            record = decode_record(path.read_bytes(), _Findings)
+        except (OSError, msgspec.DecodeError) as error:
+            raise MalformedFile(path, None, str(error)) from error
+        for finding in record.findings:
+            if finding.id == named.name:
+                return path.parent, finding
+    return None
 
 
 def sweep_result(record: SweepRecord, directory: Path) -> StoredResult:

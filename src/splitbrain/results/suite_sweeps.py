@@ -1,33 +1,63 @@
-"""The stored result of a sweep of a project's existing tests."""
+"""The call sites and findings in the record of a sweep of a project's existing tests."""
 
 from __future__ import annotations
 
-import xml.etree.ElementTree as ET
-from contextlib import suppress
-from pathlib import Path
-from typing import Final, Literal
+from collections.abc import Iterator, Mapping
+from typing import Annotated, Final, Literal
 
 import msgspec
 
-from splitbrain.checkers.verdict import VALID
-from splitbrain.env.nesting import decode_record
-from splitbrain.errors import MalformedFile
 from splitbrain.results.findings.known import KnownFinding
-from splitbrain.results.json_encoding import encode_json
-from splitbrain.results.junit import count_attributes, document, outcome_counts, result_element
-from splitbrain.results.runs import write_bytes
+from splitbrain.results.text import plural, shorten
 
-SUITES: Final = "suite"
-"""The directory in the results directory that has these sweeps."""
-SUITE_FILE: Final = "suite.json"
 SYSTEM: Final = "tests"
 """That of their known findings."""
+_FAULT_TEXTS: Final = {
+    "lost-reply": "a lost reply to",
+    "dropped-request": "a reset connection before",
+    "deadlock": "a deadlock at",
+    "serialization-failure": "a serialization failure at",
+    "read-only": "a read-only error at",
+}
+_HARMS: Final = {"failed": "failed", "hung": "hung", "state": "passed, but left other data"}
+_ROUTE_MAX: Final = 3
+_TEXT_MAX: Final = 160
+
+SiteResult = Literal[
+    "failed", "unconfirmed", "obscured", "uncompared", "missed", "passed", "reported"
+]
+
+
+class SweptSite(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One kind of request that a line of the project sends.
+
+    Attributes:
+        place: the file and the number of the line.
+        source: the text of the line.
+        call: the request without its values, and its server.
+        writes: whether the request seems to have a lasting effect.
+        variant: describes the callers or the position of the call, unless it is the first in a test.
+        results: that of each fault. ``reported`` means that the code has raised an error.
+            ``obscured`` means that the test could not check the result, because its own calls then
+            failed, and ``uncompared`` that it has passed, but that its data could not be compared.
+        skipped: why it gets no faults, if it gets none.
+    """
+
+    place: str
+    source: str
+    call: str
+    writes: bool = False
+    variant: str = ""
+    results: Mapping[str, SiteResult | Literal["not run", "beyond depth"]] = {}
+    skipped: str = ""
 
 
 class SiteFailure(msgspec.Struct, frozen=True, kw_only=True):
     """A test that has gone wrong in every repetition of a fault.
 
     Attributes:
+        path: the file, relative to the project. ``line``, ``function`` and ``source`` locate the call.
+        fault: the name of the fault.
         call: the server and the signature of the call that got the fault.
         kind: that signature without Redis's keys.
         is_repeated: whether the same request was then sent again.
@@ -35,8 +65,10 @@ class SiteFailure(msgspec.Struct, frozen=True, kw_only=True):
         is_logged: whether the code logged the driver's error, as a warning or worse.
         route: the project's lines that led to the call, from the innermost.
         callers: the function and the text of each of those lines.
+        test: the ID of the test.
         harm: ``state`` means that the test has passed, but has left other data than usual.
         text: one line about the harm. ``details`` has pytest's report, or the further differences.
+        command: repeats the fault in that test.
     """
 
     path: str
@@ -67,64 +99,47 @@ class SiteFailure(msgspec.Struct, frozen=True, kw_only=True):
         site = f"{self.fault} of {self.kind} at {self.path}, {self.function}: {self.source}"
         return ", from ".join([site, *self.callers])
 
+    def explanation(self) -> Iterator[str]:
+        """Yield one line each for the fault, the callers and the harm."""
+        if self.is_repeated_by_driver:
+            reaction = f"the driver sent the request of {self.place} again"
+        elif self.is_repeated:
+            reaction = "the same request was sent again"
+        elif self.is_logged:
+            reaction = "the code logged the error, but did not raise it"
+        else:
+            reaction = "the code did not raise the error"
+        yield f"after {_FAULT_TEXTS.get(self.fault, self.fault)} {self.call}, {reaction}"
+        if self.route:
+            yield f"that line was called from {', from '.join(self.route[:_ROUTE_MAX])}"
+        yield f"{self.test} {_HARMS[self.harm]}: {shorten(self.text, _TEXT_MAX)}"
+
 
 class SiteFinding(msgspec.Struct, frozen=True, kw_only=True):
-    """All failures at one line of the project, or all that the retries of one driver cause."""
+    """All failures at one line of the project, or all that the retries of one driver cause.
+
+    Attributes:
+        id: names it for ``known`` and ``verify``.
+        failures: the clearest one comes first.
+        is_known: whether the file of known findings covers all of them.
+    """
 
     id: str
-    failures: tuple[SiteFailure, ...]
+    failures: Annotated[tuple[SiteFailure, ...], msgspec.Meta(min_length=1)]
     is_known: bool = False
 
     @property
     def places(self) -> list[str]:
         return list(dict.fromkeys(failure.place for failure in self.failures))
 
+    @property
+    def title(self) -> str:
+        first = self.failures[0]
+        if first.is_repeated_by_driver:
+            places = plural(len(self.places), "call site")
+            return f"{self.id}: the driver repeats requests that have taken effect, at {places}"
+        return f"{self.id}, at {first.place}: {first.source}"
+
     def as_known(self, reason: str = "") -> KnownFinding:
         symptoms = tuple(sorted({failure.symptom for failure in self.failures}))
         return KnownFinding(id=self.id, system=SYSTEM, symptoms=symptoms, reason=reason)
-
-
-class SuiteRecord(msgspec.Struct, frozen=True, kw_only=True):
-    """The contents of ``SUITE_FILE``.
-
-    Attributes:
-        details: the lines of the full verdict.
-        counts: the numbers of tests, call sites and faults that the verdict states.
-    """
-
-    verdict: str
-    sentence: str
-    details: tuple[str, ...]
-    findings: tuple[SiteFinding, ...]
-    counts: dict[str, int]
-
-
-def write_suite(directory: Path, record: SuiteRecord) -> None:
-    write_bytes(directory / SUITE_FILE, msgspec.json.format(encode_json(record)))
-
-
-def write_suite_junit(path: Path, record: SuiteRecord, seconds: float) -> None:
-    """The only test case is ``verdict``, which fails unless the sweep is valid."""
-    counts = outcome_counts(["" if record.verdict == VALID else "failure"])
-    attributes = {"name": "sweep", **count_attributes(counts, seconds)}
-    root = ET.Element("testsuites", attributes)
-    suite = ET.SubElement(root, "testsuite", attributes)
-    case = ET.SubElement(suite, "testcase", {"classname": "sweep", "name": "verdict"})
-    if record.verdict != VALID:
-        case.append(result_element("failure", record.sentence, record.verdict, record.details))
-    with suppress(OSError):  # writing the file then fails with a clear message
-        path.parent.mkdir(parents=True, exist_ok=True)
-    write_bytes(path, document(root))
-
-
-def suite_finding(finding_id: str, store: Path) -> SiteFinding | None:
-    """Return a finding from the latest sweep that has it."""
-    for path in sorted((store / SUITES).glob(f"*/{SUITE_FILE}"), reverse=True):
-        try:
-            record = decode_record(path.read_bytes(), SuiteRecord)
-        except (OSError, msgspec.DecodeError) as error:
-            raise MalformedFile(path, None, str(error)) from error
-        for finding in record.findings:
-            if finding.id == finding_id:
-                return finding
-    return None

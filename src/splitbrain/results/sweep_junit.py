@@ -16,7 +16,7 @@ from splitbrain.checkers.runs.attempts import FAILED_CHECK
 from splitbrain.checkers.verdict import VALID
 from splitbrain.results.junit import count_attributes, document, outcome_counts, result_element
 from splitbrain.results.runs import write_bytes
-from splitbrain.results.stored_sweeps import steps_of, trials_of
+from splitbrain.results.stored_sweeps import BEYOND, steps_of, trials_of
 from splitbrain.results.sweep_summary import warnings_of
 from splitbrain.results.sweeps import SweepRecord, sweep_text
 from splitbrain.results.text import plural, visible
@@ -27,6 +27,11 @@ def write_junit(path: Path, record: SweepRecord, directory: Path) -> None:
     name = visible(record.name)
     root = ET.Element("testsuites", {"name": "sweep"})
     suite = ET.SubElement(root, "testsuite", {"name": name})
+    report = {
+        "name": "splitbrain_report",
+        "value": visible(str(directory.absolute() / "report.html")),
+    }
+    ET.SubElement(ET.SubElement(suite, "properties"), "property", report)
     outcomes = []
 
     def add_case(title: str, seconds: float, result: ET.Element | None) -> ET.Element:
@@ -60,6 +65,12 @@ def write_junit(path: Path, record: SweepRecord, directory: Path) -> None:
                 sum(attempt.seconds for attempt in trial.attempts),
                 None if status == "passed" else result_element("skipped", reason),
             )
+    for site in record.sites:
+        for fault, result in site.results.items():
+            if result != BEYOND:
+                title = f"{fault} at {site.place}, {site.call} {site.variant}".rstrip()
+                is_correct = result in ("passed", "reported")
+                add_case(title, 0, None if is_correct else result_element("skipped", result))
     for depth, count in Counter(trial.depth for trial in trials if trial.is_beyond).items():
         reason = f"{plural(count, 'attempt')} beyond the sweep's depth, {record.depth}"
         add_case(f"depth {depth}", 0, result_element("skipped", reason))

@@ -8,6 +8,7 @@ store/sweep/<time>/
     runs/<n>/      attempt n, as a run directory
     controls/<n>/  the same for an attempt that tests the check, or races an action with itself
     check*         the starter checks of the leads: check.sh, check_2.sh, or check_state.py for pytest
+    progress-*     for a sweep of existing tests, the state from which another one can continue
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from splitbrain.masking import add_public_names, mask
 from splitbrain.results.json_encoding import encode_json
 from splitbrain.results.provenance import Build
 from splitbrain.results.runs import write_bytes
+from splitbrain.results.suite_sweeps import SiteFinding, SweptSite
 from splitbrain.results.text import one_line_command
 from splitbrain.results.verdict_layout import Entry, Form, Label, lay_out
 
@@ -205,7 +207,7 @@ class SweepRecord(msgspec.Struct, frozen=True, kw_only=True):
     """The contents of sweep.json.
 
     Attributes:
-        name: the ID of the pytest test, or the command of ``--act``.
+        name: the ID of the pytest test, the command of ``--act``, or the arguments for existing tests.
         verdict: None while the sweep is running, or if it was killed.
         reason: for an unknown verdict, a fixed name such as ``budget``.
         sentence: the first line of the verdict.
@@ -220,6 +222,10 @@ class SweepRecord(msgspec.Struct, frozen=True, kw_only=True):
         remaining: the attempts that were planned, but have not run, including those beyond ``depth``.
         controls: what the check has noticed, if it was tested. ``attempts`` omits these attempts.
         leads: the states that differ from the legitimate ones, the most harmful one first.
+        sites: for a sweep of existing tests, the call sites. It has no ``calls`` or ``attempts``.
+        findings: the failures at those sites.
+        counts: the numbers of its tests, call sites and faults that the verdict states.
+        doubt: why its verdict would be unknown if it had no new findings, or "".
         failure: the number of the attempt that the verdict describes, if any.
         repeat_command: the command that repeats only that attempt.
         command: that command without the flags that select an attempt. Older sweeps have none.
@@ -244,6 +250,10 @@ class SweepRecord(msgspec.Struct, frozen=True, kw_only=True):
     remaining: tuple[AttemptRecord, ...] = ()
     controls: tuple[ControlRecord, ...] = ()
     leads: tuple[Lead, ...] = ()
+    sites: tuple[SweptSite, ...] = ()
+    findings: tuple[SiteFinding, ...] = ()
+    counts: dict[str, int] = {}
+    doubt: str = ""
     failure: int | None = None
     repeat_command: str = ""
     command: str = ""

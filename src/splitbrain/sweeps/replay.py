@@ -33,7 +33,7 @@ _TAIL_LINES: Final = 8
 _PYTEST_CONFIGURATION: Final = (
     *("-c", "--config-file", "--rootdir", "--confcutdir", "--import-mode"),
     *("-o", "--override-ini", "-p", "-W", "--pythonwarnings", "--ds", "--dc", "--asyncio-mode"),
-    *("--splitbrain-exclude", "--splitbrain-writable"),
+    *("--splitbrain-exclude", "--splitbrain-writable", "--splitbrain-migrate"),
 )
 """The options that a repeat command keeps, because a test may behave differently without them."""
 
@@ -81,11 +81,14 @@ class Repetition:
             [*launcher_of(self.words), *self.words[1:]] if self.is_pytest else list(self.words)
         )
 
+    def without_attempt(self) -> Repetition:
+        return Repetition(tuple(_with_attempt(self.words, ())), self.directory)
+
     def of_sweep(self, depth: Depth, minutes: float) -> Repetition:
         """Return the command that makes all attempts instead."""
         prefix = "--splitbrain-" if self.is_pytest else "--"
         flags = (f"{prefix}depth={depth}", f"{prefix}minutes={minutes:f}")
-        return Repetition((*_with_attempt(self.words, ()), *flags), self.directory)
+        return Repetition((*self.without_attempt().words, *flags), self.directory)
 
 
 def repetition_of(path: Path) -> Repetition:
@@ -102,16 +105,27 @@ def repetition_of(path: Path) -> Repetition:
             f"directory, whose {SWEEP_FILE} has the command"
         )
     record = read_sweep(sweep)
-    if sweep == path and record.failure is None and not record.leads:
-        raise RequestError(_without_failure(path, record))
+    if sweep == path and record.findings:
+        finding = min(record.findings, key=lambda each: each.is_known)
+        return stored_repetition(sweep, record, finding.failures[0].command)
+    if sweep == path and record.failure is None:
+        if not record.leads:
+            raise RequestError(_without_failure(path, record))
+        return stored_repetition(sweep, record, record.leads[0].repeat_command)
+    if sweep == path or path.resolve().name == str(record.failure):
+        return stored_repetition(sweep, record, record.repeat_command)
+    command = record.command or record.repeat_command
+    return stored_repetition(sweep, record, command, _steps(path, record) if command else ())
+
+
+def stored_repetition(
+    sweep: Path, record: SweepRecord, command: str, steps: Sequence[str] = ()
+) -> Repetition:
+    """Validate a command from a sweep's record. Any ``steps`` replace its attempt."""
     try:
-        words = _words_of(record.command or record.repeat_command)
-        if sweep == path and record.failure is None:
-            words = _words_of(record.leads[0].repeat_command)
-        elif sweep == path or path.resolve().name == str(record.failure):
-            words = _words_of(record.repeat_command)
-        elif words:
-            words = _with_attempt(words, _steps(path, record))
+        words = _words_of(command)
+        if words and steps:
+            words = _with_attempt(words, steps)
     except ValueError as error:
         raise MalformedFile(sweep / SWEEP_FILE, None, f"invalid command: {error}") from error
     if not words:
@@ -156,8 +170,11 @@ def _project_of(sweep: Path, recorded: Path, words: Sequence[str]) -> Path | Non
 
 def _without_failure(path: Path, record: SweepRecord) -> str:
     state = f"its verdict is {record.verdict}" if record.verdict else "it has not finished"
+    problem = f"the sweep in {path} has no failure to replay ({state})"
+    if record.counts:  # a sweep of existing tests stores no attempts
+        return problem
     return (
-        f"the sweep in {path} has no failure to replay ({state}). To repeat one of its attempts, "
+        f"{problem}. To repeat one of its attempts, "
         f"pass that attempt's directory, such as {path / 'runs' / '1'}"
     )
 
@@ -190,8 +207,9 @@ def _is_repeat_command(words: Sequence[str]) -> bool:
             return True
         case ["pytest", test, *arguments] if "::" in test and not test.startswith(("-", "@")):
             _, others = split_configuration(arguments)
-            return bool(others) and all(
-                word.startswith(f"{PYTEST_ATTEMPT}=") for word in others
+            attempts = [word for word in others if not word.startswith("--splitbrain-sweep=")]
+            return bool(attempts) and all(
+                word.startswith(f"{PYTEST_ATTEMPT}=") for word in attempts
             )
     return False
 

@@ -19,6 +19,7 @@ from splitbrain.campaigns.verify.changed_calls import after_sweep
 from splitbrain.campaigns.verify.execution import Verification
 from splitbrain.campaigns.verify.merged import combined
 from splitbrain.campaigns.verify.runs import RunBuild
+from splitbrain.campaigns.verify.sites import SiteBuild, located_finding
 from splitbrain.campaigns.verify.trials import Build
 from splitbrain.contracts.postmortem import POSTMORTEM
 from splitbrain.contracts.spec import TestSpec
@@ -118,6 +119,9 @@ def verify(request: VerifyRequest, display: Display) -> VerifyOutput:
         BrokenBuild, CannotError: a build cannot run the test.
     """
     end_s = time.monotonic() + request.seconds
+    if located := located_finding(request.finding, request.store):
+        sweep, site = located
+        return _verify_test(sweep, site.id, request, display)
     path, kind = locate(request.finding, request.store, request.kind)
     merged = [] if request.kind else merged_into(request.finding, request.store)
     outputs = [_verify_test(path, kind, request, display)]
@@ -157,7 +161,7 @@ def _verify_test(
         return signals.count > 0
 
     if is_sweep(path) or is_attempt(path):
-        plan = _attempt_plan(path, request, display)
+        plan = _sweep_plan(path, kind, request, display)
     else:
         plan = _run_plan(path, kind, request, display, signals, show_progress)
     display.note(f"looking for {', '.join(plan.record.identity.symptoms)} in {plan.directory}")
@@ -202,13 +206,18 @@ def _is_measured(plan: _Plan, runs_min: int, counts: Counts) -> bool:
     return counts.tried >= _SIMULATED_RUNS or counts.failed >= _SIMULATED_FAILURES
 
 
-def _attempt_plan(path: Path, request: VerifyRequest, display: Display) -> _Plan:
+def _sweep_plan(path: Path, finding: str, request: VerifyRequest, display: Display) -> _Plan:
+    """``finding`` is the ID of one in a sweep of existing tests, or ""."""
     if request.new != BuildChoice() or request.old or request.kind:
         raise RequestError(
             f"{path} belongs to a sweep, which has its own command, so --option, --load, --old, "
             "--old-load and --kind do not apply. Change the application in place"
         )
-    build = AttemptBuild(path, request.store)
+    build: SiteBuild | AttemptBuild
+    if finding:
+        build = SiteBuild(path, finding, request.store, request.seconds)
+    else:
+        build = AttemptBuild(path, request.store)
     directory = build.repetition.directory or Path.cwd()
     display.note(f"running in {directory}: {masked_command(build.repetition.command)}")
     record = record_of(build.directory, build.identity)

@@ -42,7 +42,7 @@ from splitbrain.results.stored_sweeps import (
 )
 from splitbrain.results.sweep_page.diagram import diagram_of
 from splitbrain.results.sweep_page.overview import background_of, overview_of
-from splitbrain.results.sweep_page.table import table_of
+from splitbrain.results.sweep_page.table import site_columns, table_of
 from splitbrain.results.sweeps import Lead, SweepRecord, attempt_directory
 from splitbrain.results.text import shorten, span
 from splitbrain.results.verdict_layout import Label
@@ -117,6 +117,7 @@ def sweep_page(
         leads=record.leads,
         record=record,
         table=table_of(record),
+        site_columns=site_columns(record),
         link=lambda number: "#attempt" if number == record.failure else link(number),
         **shown,
     )
@@ -191,8 +192,8 @@ def _opening(details: Sequence[str], context: Mapping[str, Any]) -> Opening:
     if record is None or record.failure is not None:
         calls = {_words(row.text) for row in rows_of(context.get("call_lines", ()))}
         return opening_of(rows, _EVIDENCE_MAX, partial(_is_in_overview, calls))
-    if leads:
-        rows = [row for row in rows if row.section != Label.LEAD]
+    if leads or record.findings:  # each has a card
+        rows = [row for row in rows if row.section not in (Label.LEAD, Label.FINDING)]
     if not any(row.label == Label.TESTED for row in rows):
         rows = list(map(_as_scope, rows))
     opening = opening_of(rows)

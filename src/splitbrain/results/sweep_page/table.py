@@ -154,6 +154,12 @@ def table_of(record: SweepRecord) -> SweepTable:
     )
 
 
+def site_columns(record: SweepRecord) -> dict[str, str]:
+    """Return the heading of each fault that applies to any call site."""
+    planned = {fault for site in record.sites for fault in site.results}
+    return {fault: _noun(fault) for fault in record.faults if fault in planned}
+
+
 def _was_disturbed(trial: StoredTrial) -> bool:
     first = trial.attempts[0]
     return trial.status == "passed" and first.is_parallel and first.result != "passed"

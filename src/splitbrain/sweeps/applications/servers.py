@@ -1,4 +1,4 @@
-"""Recognizes the databases and brokers among the containers of a Compose project.
+"""The table of the databases and brokers, which also recognizes them in a Compose project.
 
 A sweep neither kills nor pauses a server, so a program that is mistaken for one loses those faults.
 An image, a command or a port therefore only makes a container a suspect, and its processes decide.
@@ -20,6 +20,9 @@ class ServerKind(NamedTuple):
         port: the port for its clients.
         is_volatile: whether a restart may lose what it has stored.
         login: the variables with its user, password and database, each followed by its default.
+        systems: the bundled systems of this kind that keep their data on disk.
+        usual_url: where existing tests expect it by default, if splitbrain can start it for them.
+        variables: those from which such tests read each part of that URL.
     """
 
     name: str
@@ -29,6 +32,9 @@ class ServerKind(NamedTuple):
     port: int
     is_volatile: bool = False
     login: tuple[str, ...] = ()
+    systems: tuple[str, ...] = ()
+    usual_url: str = ""
+    variables: Mapping[str, str] = {}
 
     def has_image(self, image: str) -> bool:
         without_digest, _, _ = image.partition("@")
@@ -59,7 +65,7 @@ class Running(NamedTuple):
         return is_launcher and all(child.is_only(kind) for child in self.children)
 
 
-_KINDS: Final = (
+KINDS: Final = (
     ServerKind(
         "PostgreSQL",
         "postgresql",
@@ -67,6 +73,16 @@ _KINDS: Final = (
         "postgres|postmaster",
         5432,
         login=("POSTGRES_USER=postgres", "POSTGRES_PASSWORD=", "POSTGRES_DB="),
+        systems=("postgres",),
+        usual_url="postgresql://postgres:postgres@localhost/postgres",
+        variables={
+            "url": "DATABASE_URL",
+            "host": "PGHOST POSTGRES_HOST",
+            "port": "PGPORT POSTGRES_PORT",
+            "user": "PGUSER POSTGRES_USER",
+            "password": "PGPASSWORD POSTGRES_PASSWORD",
+            "database": "PGDATABASE POSTGRES_DB",
+        },
     ),
     ServerKind("CockroachDB", "postgresql", "cockroach", "cockroach", 26257),
     ServerKind(
@@ -80,6 +96,16 @@ _KINDS: Final = (
             "MYSQL_PASSWORD MARIADB_PASSWORD MYSQL_ROOT_PASSWORD MARIADB_ROOT_PASSWORD=",
             "MYSQL_DATABASE MARIADB_DATABASE=",
         ),
+        systems=("mysql", "mariadb", "oracle-mysql"),
+        usual_url="mysql://root@localhost/test",
+        variables={
+            "url": "DATABASE_URL",
+            "host": "MYSQL_HOST",
+            "port": "MYSQL_PORT MYSQL_TCP_PORT",
+            "user": "MYSQL_USER",
+            "password": "MYSQL_PASSWORD MYSQL_PWD",
+            "database": "MYSQL_DATABASE",
+        },
     ),
     ServerKind(
         "Redis",
@@ -88,18 +114,47 @@ _KINDS: Final = (
         "(redis|valkey|keydb)-server|dragonfly",
         6379,
         is_volatile=True,
+        systems=("redis", "valkey"),
+        usual_url="redis://localhost",
+        variables={"url": "REDIS_URL", "host": "REDIS_HOST", "port": "REDIS_PORT"},
     ),
-    ServerKind("MongoDB", "mongodb", "mongo(db)?(-community-server)?", "mongod|mongos", 27017),
     ServerKind(
-        "RabbitMQ", "amqp", "rabbitmq", r"beam\.smp .*-s rabbit boot", 5672, is_volatile=True
+        "MongoDB",
+        "mongodb",
+        "mongo(db)?(-community-server)?",
+        "mongod|mongos",
+        27017,
+        systems=("mongodb",),
+        usual_url="mongodb://localhost",
+        variables={"url": "MONGODB_URI MONGO_URL"},
     ),
-    ServerKind("NATS", "nats", "nats", "nats-server", 4222, is_volatile=True),
+    ServerKind(
+        "RabbitMQ",
+        "amqp",
+        "rabbitmq",
+        r"beam\.smp .*-s rabbit boot",
+        5672,
+        is_volatile=True,
+        systems=("rabbitmq",),
+        usual_url="amqp://guest:guest@localhost",
+        variables={"url": "AMQP_URL RABBITMQ_URL"},
+    ),
+    ServerKind(
+        "NATS", "nats", "nats", "nats-server", 4222, is_volatile=True, systems=("nats",)
+    ),
     ServerKind("Memcached", "tcp", "memcached", "memcached", 11211, is_volatile=True),
     ServerKind("Kafka", "tcp", "(cp-)?kafka|redpanda", r"java .*kafka\.Kafka|redpanda", 9092),
-    ServerKind("ZooKeeper", "tcp", "(cp-)?zookeeper", r"java .*zookeeper\.server\.\S+", 2181),
+    ServerKind(
+        "ZooKeeper",
+        "tcp",
+        "(cp-)?zookeeper",
+        r"java .*zookeeper\.server\.\S+",
+        2181,
+        systems=("zookeeper",),
+    ),
     ServerKind("Cassandra", "tcp", "cassandra|scylla", "java .*CassandraDaemon|scylla", 9042),
     ServerKind("SQL Server", "tcp", "mssql-server|azure-sql-edge", "sqlservr", 1433),
-    ServerKind("etcd", "http", "etcd", "etcd", 2379),
+    ServerKind("etcd", "http", "etcd", "etcd", 2379, systems=("etcd",)),
     ServerKind(
         "Elasticsearch",
         "http",
@@ -122,9 +177,14 @@ _SHARED_PORTS: Final = (8123, 9000, 9092, 9200)
 _LAUNCHERS: Final = r"(\S*/)?((ba|da|a)?sh|(docker|dumb)-init|tini|su|runuser|epmd)(\s|$)"
 
 
+def of_system(system: object) -> ServerKind | None:
+    """Return the kind of a bundled system, if it is known to keep its data on disk."""
+    return next((kind for kind in KINDS if system in kind.systems), None)
+
+
 def at_port(ports: Collection[int]) -> ServerKind | None:
     """Return the kind of server whose protocol one of these ports suggests."""
-    usual = (kind for kind in _KINDS if kind.port not in _SHARED_PORTS)
+    usual = (kind for kind in KINDS if kind.port not in _SHARED_PORTS)
     return next((kind for kind in usual if kind.port in ports), None)
 
 
@@ -136,8 +196,8 @@ def suspect(image: str, ports: Collection[int], arguments: Iterable[str]) -> Ser
     >>> suspect("acme/redis-worker", [9000], ["postgrest"])
     """
     words = " ".join(arguments).split()
-    by_image = (kind for kind in _KINDS if kind.has_image(image))
-    by_command = (kind for kind in _KINDS if any(map(kind.has_command, words)))
+    by_image = (kind for kind in KINDS if kind.has_image(image))
+    by_command = (kind for kind in KINDS if any(map(kind.has_command, words)))
     return next(by_image, None) or next(by_command, None) or at_port(ports)
 
 
@@ -152,7 +212,7 @@ def identify(image: str, process: Running) -> ServerKind | None:
     >>> identify("", Running("/bin/sh start.sh", [redis, shop])), identify("redis", shop)
     (None, None)
     """
-    for kind in _KINDS:
+    for kind in KINDS:
         if process.includes(kind) and (process.is_only(kind) or kind.has_image(image)):
             return kind
     return None

@@ -9,23 +9,19 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from splitbrain.substrates.real.node import RealNode
+from splitbrain.sweeps.applications.servers import of_system
 from splitbrain.sweeps.calls import DATA_LOSS, SERVER_RESTART
 
-_CACHES_AND_BROKERS: Final = ("redis", "valkey", "rabbitmq", "nats")
-_RESTARTABLE: Final = (
-    *("postgres", "mysql", "mariadb", "oracle-mysql", "mongodb", "etcd", "zookeeper"),
-    *_CACHES_AND_BROKERS,
-)
-"""The bundled systems that keep their data on disk. Nothing shows whether another one does."""
 _SHUTDOWN_S: Final = 30.0
 _POLL_S: Final = 0.02
 
 
 def faults_of(system: object, nodes: int) -> frozenset[str]:
     """Return the ways in which a service can restart. With several nodes, it could fail over."""
-    if nodes > 1 or system not in _RESTARTABLE:
+    kind = of_system(system)
+    if nodes > 1 or kind is None:
         return frozenset()
-    if system in _CACHES_AND_BROKERS:
+    if kind.is_volatile:
         return frozenset({SERVER_RESTART, DATA_LOSS})
     return frozenset({SERVER_RESTART})
 

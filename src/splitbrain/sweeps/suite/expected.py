@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 from urllib.parse import quote, unquote, urlsplit
 
 from splitbrain.errors import RequestError, UnknownName
+from splitbrain.sweeps.applications.servers import KINDS
 
 _HOST: Final = "127.0.0.1"
 _LOCAL_NAMES: Final = (None, "localhost", _HOST, "::1")
@@ -31,39 +32,9 @@ class Server(NamedTuple):
         return f"{self.scheme}://{address}/{quote(self.database, safe='')}".removesuffix("/")
 
 
-_DEFAULTS: Final = {
-    server.name: server
-    for server in (
-        Server("redis", "redis", 6379),
-        Server("valkey", "redis", 6379),
-        Server("postgres", "postgresql", 5432, "postgres", "postgres", "postgres"),
-        Server("mysql", "mysql", 3306, "root", "", "test"),
-        Server("mongodb", "mongodb", 27017),
-        Server("rabbitmq", "amqp", 5672, "guest", "guest"),
-    )
-}
 _SYNONYMS: Final = {"postgresql": "postgres", "mariadb": "mysql", "amqp": "rabbitmq"}
-_VARIABLES: Final[Mapping[str, Mapping[str, tuple[str, ...]]]] = {
-    "redis": {"url": ("REDIS_URL",), "host": ("REDIS_HOST",), "port": ("REDIS_PORT",)},
-    "postgresql": {
-        "url": ("DATABASE_URL",),
-        "host": ("PGHOST", "POSTGRES_HOST"),
-        "port": ("PGPORT", "POSTGRES_PORT"),
-        "user": ("PGUSER", "POSTGRES_USER"),
-        "password": ("PGPASSWORD", "POSTGRES_PASSWORD"),
-        "database": ("PGDATABASE", "POSTGRES_DB"),
-    },
-    "mysql": {
-        "url": ("DATABASE_URL",),
-        "host": ("MYSQL_HOST",),
-        "port": ("MYSQL_PORT", "MYSQL_TCP_PORT"),
-        "user": ("MYSQL_USER",),
-        "password": ("MYSQL_PASSWORD", "MYSQL_PWD"),
-        "database": ("MYSQL_DATABASE",),
-    },
-    "mongodb": {"url": ("MONGODB_URI", "MONGO_URL")},
-    "amqp": {"url": ("AMQP_URL", "RABBITMQ_URL")},
-}
+_KINDS: Final = {system: kind for kind in KINDS if kind.usual_url for system in kind.systems}
+_VARIABLES: Final = {kind.scheme: kind.variables for kind in _KINDS.values()}
 
 
 def servers_of(text: str) -> list[Server]:
@@ -86,11 +57,16 @@ def servers_of(text: str) -> list[Server]:
 def server_of(word: str) -> Server:
     name = word.partition("://")[0].lower()
     name = _SYNONYMS.get(name, name)
-    if name not in _DEFAULTS:
-        raise UnknownName("server", name, _DEFAULTS)
-    server = _DEFAULTS[name]
-    if "://" not in word:
-        return server
+    if name not in _KINDS:
+        raise UnknownName("server", name, _KINDS)
+    kind = _KINDS[name]
+    usual = _with_url(Server(name, kind.scheme, kind.port), kind.usual_url)
+    return _with_url(usual, word) if "://" in word else usual
+
+
+def _with_url(server: Server, word: str) -> Server:
+    """Replace the parts that a URL has."""
+    name = server.name
     try:
         url = urlsplit(word)
         port = url.port or server.port
@@ -115,5 +91,5 @@ def environment_of(servers: Sequence[Server]) -> dict[str, str]:
     for server in reversed(servers):
         values = {**server._asdict(), "url": server.url, "host": _HOST}
         for field, names in _VARIABLES.get(server.scheme, {}).items():
-            variables |= dict.fromkeys(names, str(values[field]))
+            variables |= dict.fromkeys(names.split(), str(values[field]))
     return variables

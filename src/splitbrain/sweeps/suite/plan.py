@@ -5,7 +5,7 @@ from __future__ import annotations
 import bisect
 import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final, Literal, NamedTuple
 
 from splitbrain.sweeps.calls import CLIENT, Observed
@@ -16,6 +16,7 @@ _RESETS: Final = ("lost-reply", "dropped-request")
 FAULTS: Final = (*_RESETS, "deadlock", "serialization-failure", "read-only")
 """The faults that take no time, so that the timers of a test do not expire."""
 _TARGETS: Final = decisions.FaultTargets(unkillable={CLIENT})
+_REACHES_MAX: Final = 21
 _REDIS_COMMAND: Final = re.compile(r"(?:^|\[|, )([A-Z][A-Z_.]+)")
 
 
@@ -81,24 +82,31 @@ class Job(NamedTuple):
 class SuitePlan:
     """The targets that the recordings have shown, and their remaining faults.
 
+    Args:
+        exclusion: returns why the user has left out the calls of some code, or "".
+
     Attributes:
-        reaches: the tests of each target, from the quickest.
+        reaches: the quickest tests of each target, in that order.
+        jobs: whether each is still to be done.
+        excluded: the reason for each target that has been left out in some test.
         omitted: the number of calls that get no faults, by the role of their caller, or ``unknown``.
         unknown_writes: a test for each kind of write whose caller is unknown.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, exclusion: Callable[[Caller], str]) -> None:
+        self._exclusion = exclusion
         self.reaches: dict[Target, list[Reach]] = {}
+        self.jobs: dict[Job, bool] = {}
+        self.excluded: dict[Target, str] = {}
         self.omitted = Counter[str]()
         self.unknown_writes: dict[str, str] = {}
-        self._jobs: dict[Job, bool] = {}
-        """Whether each is still to be done."""
         self._attempts: set[tuple[Place, str, Reach]] = set()
 
     def add(
         self, test: str, seconds: float, calls: Sequence[tuple[Observed, Caller | None]]
-    ) -> bool:
-        """Enter the recording of a test, and return whether it reaches any target."""
+    ) -> Literal["swept", "unselected", "callless"]:
+        """Enter the recording of a test, and return whether any of its calls gets a fault."""
+        has_excluded_call = False
         counts = Counter[Place]()
         reached: dict[Target, tuple[Observed, Reach]] = {}
         for call, caller in calls:
@@ -113,23 +121,31 @@ class SuitePlan:
             if caller.role == "assertion" and not is_write:  # it is part of the test's check
                 self.omitted[caller.role] += 1
                 continue
+            if reason := self._exclusion(caller):
+                has_excluded_call = True
+                self.excluded[Target(place, is_write)] = reason
+                continue
             entry = call, Reach(seconds, test, counts[place], caller.route)
             reached.setdefault(Target(place, is_write), entry)
             reached.setdefault(Target(place, is_write, caller.route), entry)
             if counts[place] > 1:
                 reached[Target(place, is_write, "last")] = entry
         for target, (call, reach) in reached.items():
-            bisect.insort(self.reaches.setdefault(target, []), reach)
+            reaches = self.reaches.setdefault(target, [])
+            bisect.insort(reaches, reach)
+            del reaches[_REACHES_MAX:]
             for fault in FAULTS:
                 if decisions.can_strike(fault, call, _TARGETS):
-                    self._jobs.setdefault(Job(target, fault), True)
-        return bool(reached)
+                    self.jobs.setdefault(Job(target, fault), True)
+        if reached:
+            return "swept"
+        return "unselected" if has_excluded_call else "callless"
 
     def remaining(self) -> Iterator[Job]:
         """Yield the jobs at writes first. Each line gets a fault before any gets it again."""
         counts = Counter[tuple[Site, str, bool]]()
         ranks = {}
-        for job, is_open in self._jobs.items():
+        for job, is_open in self.jobs.items():
             target = job.target
             line = target.place.site, job.fault, target.is_write
             counts[line] += 1
@@ -144,7 +160,7 @@ class SuitePlan:
                 yield job
 
     def finish(self, job: Job) -> None:
-        self._jobs[job] = False
+        self.jobs[job] = False
         self._attempts.add(self._attempt_of(job))
 
     def _attempt_of(self, job: Job) -> tuple[Place, str, Reach]:

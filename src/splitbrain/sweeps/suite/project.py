@@ -18,12 +18,22 @@ _DRIVERS: Final = re.compile(
     r"|(aio_)?pika|aiormq|amqp|kombu"
 )
 """Matches the beginning of a module's name."""
+SOURCE_DIRECTORIES: Final = (".", "src")
+"""Where the source of an installed package may be, relative to the root."""
 _ROOT_FILES: Final = (".git", "pyproject.toml", "setup.py", "setup.cfg", "manage.py")
 _PACKAGE_DIRECTORIES: Final = frozenset({"site-packages", "dist-packages"})
 _TEST_DIRECTORIES: Final = frozenset({"test", "tests"})
 _STANDARD_LIBRARY: Final = Path(sysconfig.get_path("stdlib"))
 
 Origin = Literal["project", "test", "library", "python"]
+
+
+def root_of(directory: Path) -> Path:
+    """Return the root of the project that contains a directory."""
+    for each in (directory, *directory.parents):
+        if any((each / name).exists() for name in _ROOT_FILES):
+            return each.resolve()
+    return directory.resolve()
 
 
 class Project:
@@ -35,12 +45,7 @@ class Project:
     """
 
     def __init__(self, directory: Path, test_files: Collection[Path]) -> None:
-        roots = (
-            each
-            for each in (directory, *directory.parents)
-            if any((each / name).exists() for name in _ROOT_FILES)
-        )
-        self._root = next(roots, directory).resolve()
+        self._root = root_of(directory)
         self._test_files = {path.resolve() for path in test_files}
         self._origins: dict[str, tuple[Origin, str]] = {}
 
@@ -82,7 +87,7 @@ class Project:
     def _has_source_of(self, name: str) -> bool:
         """Whether an installed package or module is a copy of the project's own."""
         source = name if name.endswith(".py") else f"{name}/__init__.py"
-        return any((self._root / parent / source).is_file() for parent in (".", "src"))
+        return any((self._root / parent / source).is_file() for parent in SOURCE_DIRECTORIES)
 
     def is_driver(self, module: str, file: str) -> bool:
         return bool(_DRIVERS.match(module)) and self.origin(file) == "library"

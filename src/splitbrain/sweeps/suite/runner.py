@@ -8,8 +8,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from splitbrain.errors import CannotError
-from splitbrain.substrates.addresses import split_address
 from splitbrain.substrates.sandbox import inside
 from splitbrain.substrates.tools.procfs import LABEL
 from splitbrain.sweeps.applications.application import Bypass
@@ -29,13 +27,13 @@ from splitbrain.sweeps.suite.messages import (
     Reaction,
     verb_of,
 )
+from splitbrain.sweeps.suite.migration import failure_with_log, redirect
 from splitbrain.sweeps.suite.plan import Job, Place, command_of
 from splitbrain.sweeps.suite.process import LOG, TEARDOWN_S, ProcessEnded, TestProcess
 from splitbrain.sweeps.suite.servers import SuiteServers
 
 _FIXTURES_S: Final = 300.0
 """The time limit of the collection, and of each setup. It may include a database's migrations."""
-_LOG_LINES: Final = 15
 _NO_REACTION: Final = Reaction()
 _UNPREPARED: Final = Ending("unprepared")
 
@@ -138,20 +136,15 @@ class SuiteRunner:
     def _start(self) -> TestProcess:
         servers = self._servers
         variables = {**servers.environment(), LABEL: self._executor.label}
-        redirections = {
-            port: split_address(each) for port, each in servers.redirections.items()
-        }
-        self._sandbox.redirect(redirections)
+        redirect(servers.redirections)
         self._process = TestProcess(self._command, variables, self._directory)
         self._is_idle = False
         try:
             self._collection = self._receive(_FIXTURES_S)
         except (ProcessEnded, TimeoutError) as error:
             problem = str(error) or f"pytest was still collecting after {_FIXTURES_S:g} s"
-            lines = (self._directory / LOG).read_text(errors="replace").splitlines()
-            failure = CannotError(f"no test could run: {problem}. See {self._directory / LOG}")
-            failure.add_note("\n".join(lines[-_LOG_LINES:]))
-            raise failure from None
+            log = self._directory / LOG
+            raise failure_with_log(f"no test could run: {problem}", log) from None
         self._is_idle = True
         return self._process
 

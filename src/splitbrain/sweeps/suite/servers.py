@@ -2,7 +2,7 @@
 
 All kinds keep their data between attempts, because fixtures own it. The next attempt begins with
 the original data only if ``needs_reset`` is set. ``redirections`` has the address of the proxy for
-each port that the tests expect.
+each port that the tests expect. The original data includes the changes of any ``migration``.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from splitbrain.sweeps.suite.expected import (
     server_of,
     servers_of,
 )
+from splitbrain.sweeps.suite.migration import Migration
 from splitbrain.systems.stack.definition import Service, Stack
 from splitbrain.systems.stack.running import Starter
 from splitbrain.systems.stack.templates import placeholders
@@ -107,6 +108,11 @@ class LocalServers(StackApplication):
         add_variables(environment_of(list(expected.values())))
         self._expected = dict(expected)
         self.needs_reset = False
+        self.migration: Migration | None = None
+
+    async def open(self, directory: Path, label: str, journal: Journal) -> None:
+        self._run = directory, label
+        await super().open(directory, label, journal)
 
     @property
     def redirections(self) -> dict[int, str]:
@@ -130,6 +136,8 @@ class LocalServers(StackApplication):
             except Exception as error:  # each driver has its own errors
                 problem = f"cannot create the tests' login on {name}: {error}"
                 raise CannotError(problem) from error
+        if self.migration:
+            await self.migration.run(self.environment(), self.redirections, *self._run)
 
     async def _admit(self, name: str) -> None:
         server = self._expected[name]
@@ -157,8 +165,10 @@ class ComposeServers(ComposeApplication):
     """The project's programs do not start, because the tests run their code themselves."""
 
     needs_reset = False
+    migration: Migration | None = None
 
     async def open(self, directory: Path, label: str, journal: Journal) -> None:
+        self._run = directory, label
         await super().open(directory, label, journal)
         roles = self._roles
         self.programs = ()
@@ -176,6 +186,8 @@ class ComposeServers(ComposeApplication):
     async def _restart(self) -> None:
         await self._remove_containers()
         await super().start(None, may_preload=False)
+        if self.migration:
+            await self.migration.run(self.environment(), self.redirections, *self._run)
 
     def _expected(self) -> Iterator[Server]:
         """A server that does not publish its port is expected at the same port of this machine."""
