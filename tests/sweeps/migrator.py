@@ -4,7 +4,6 @@ It appends a line to the file ``$STARTS`` for each start. A POST adds one to its
 """
 
 import os
-import signal
 import sys
 import threading
 import time
@@ -25,10 +24,7 @@ class Handler(BaseHTTPRequestHandler):
         self.respond(cache.get("count"))
 
     def do_POST(self):
-        if "stale-lock" not in quirks or holds_lock:
-            cache.incr("count")
-        if "welcomes" in quirks and is_first:
-            cache.set("welcome", 1)
+        cache.incr("count")
         if "background" in quirks:
             threading.Timer(0.1, cache.incr, ["late"]).start()
         self.respond(b"")
@@ -48,18 +44,9 @@ def migrate():
     marker.touch()
 
 
-def release_lock(*_):
-    cache.delete("lock")
-    os._exit(0)
-
-
 is_first = not marker.exists()
 with open(os.environ["STARTS"], "a") as starts:
     print("first" if is_first else "later", file=starts)
 if is_first:
     migrate()
-holds_lock = "stale-lock" in quirks and cache.setnx("lock", 1)
-if "unlocks" in quirks:
-    signal.signal(signal.SIGTERM, release_lock)
-assert is_first or "starts-once" not in quirks
 ThreadingHTTPServer(("127.0.0.1", int(port)), Handler).serve_forever()

@@ -36,7 +36,7 @@ def count(sweep, before=10):
     assert difference == 1 or (difference == 0 and not added.ok)
 
 
-@pytest.mark.sweep(migrating("setup", "stale-lock unlocks", setup=["{python}", "-c", POST]))
+@pytest.mark.sweep(migrating("setup", setup=["{python}", "-c", POST]))
 def test_setup(sweep):
     count(sweep, 11)
 
@@ -46,28 +46,8 @@ def test_bug(sweep):
     count(sweep)
 
 
-@pytest.mark.sweep(migrating("stale_lock", "stale-lock"))
-def test_stale_lock(sweep):
-    count(sweep)
-
-
-@pytest.mark.sweep(migrating("other_calls", "welcomes"))
-def test_other_calls(sweep):
-    count(sweep)
-
-
-@pytest.mark.sweep(migrating("starts_once", "starts-once"))
-def test_starts_once(sweep):
-    count(sweep)
-
-
 @pytest.mark.sweep(migrating("full"), depth="full", startup=True, exclude="SET table-*")
 def test_full(sweep):
-    count(sweep)
-
-
-@pytest.mark.sweep(migrating("plain"))
-def test_plain(sweep):
     count(sweep)
 
 

@@ -1,4 +1,4 @@
-"""Snapshots after the first start, passive services, and files for a server's setup."""
+"""Programs that migrate, passive services, and files for a server's setup."""
 
 import re
 import shutil
@@ -16,19 +16,14 @@ pytestmark = pytest.mark.processes
 requires_redis = pytest.mark.skipif(
     not find_program("redis-server"), reason="requires Redis: apt install redis-server"
 )
-USED = "assumed +the test behaves the same after a second start"
-NOT_USED = "the snapshot was not used, so attempts repeated the first start: "
 
 
-def sweep(directory, name, *, costly_s=1000, ready_s=60):
+def sweep(directory, name, *, ready_s=60):
     """Return the output of a test in ``starts.py``, and the kind of each of its program's starts."""
     for file in ("starts.py", "migrator.py"):
         shutil.copy(Path(__file__).with_name(file), directory)
     (directory / "conftest.py").write_text(
         "from splitbrain.sweeps.applications import stack\n"
-        "from splitbrain.sweeps.observing import snapshot\n"
-        f"snapshot._COSTLY_S = {costly_s}\n"
-        "snapshot._NOTICEABLE_S = 1000\n"
         f"stack.StackApplication.ready_s = lambda *_: {ready_s}\n"
     )
     argv = [sys.executable, "-m", "pytest", f"starts.py::test_{name}", "-rA", "-v"]
@@ -42,63 +37,32 @@ def says(output, pattern):
     return re.search(f"^{pattern}", output, re.DOTALL | re.MULTILINE)
 
 
-@pytest.mark.deep
 @requires_redis
-def test_a_costly_first_start_is_made_once(tmp_path):
-    output, starts = sweep(tmp_path, "plain", costly_s=0)
-    assert says(
-        output, f"VALID: the test passed with 2 faults.*{USED}.*never run after a first start"
-    )
-    assert starts.count("first") == 1
+@pytest.mark.deep
+def test_every_attempt_repeats_the_migration_and_the_setup_of_a_program(tmp_path):
+    output, starts = sweep(tmp_path, "setup")
+    assert says(output, "VALID: the test passed with 2 faults")
+    assert set(starts) == {"first"}
 
 
 @requires_redis
 @pytest.mark.deep
-def test_a_snapshot_follows_a_shutdown_and_precedes_the_setup_of_a_program(tmp_path):
-    output, starts = sweep(tmp_path, "setup", costly_s=0)
-    assert says(output, f"VALID: the test passed with 2 faults.*{USED}")
-    assert starts[:3] == ["first", "first", "later"]
-    assert starts.count("first") == 2
-
-
-@requires_redis
-@pytest.mark.deep
-def test_a_failure_is_confirmed_after_a_first_start(tmp_path):
-    output, starts = sweep(tmp_path, "bug")
+def test_a_bug_is_found_in_a_program_that_migrates(tmp_path):
+    output, _ = sweep(tmp_path, "bug")
     assert says(output, "INVALID: the test failed after a lost reply")
-    assert starts[-2:] == ["later", "first"]
 
 
 @requires_redis
 @pytest.mark.deep
-def test_faults_strike_a_first_start(tmp_path):
+def test_faults_strike_a_migration(tmp_path):
     output, _ = sweep(tmp_path, "full")
-    assert says(output, f"VALID: .*1 struck during startup.*{USED}")
-
-
-@requires_redis
-@pytest.mark.deep
-@pytest.mark.parametrize(
-    ("name", "costly_s", "faults", "objection"),
-    [
-        ("stale_lock", 1000, 2, "the test did not pass"),
-        ("stale_lock", 0, 2, "the test did not pass"),
-        ("other_calls", 1000, 3, "the test made the call web->cache SET welcome less often"),
-        ("starts_once", 1000, 2, "a start from its data failed"),
-    ],
-)
-def test_a_snapshot_that_changes_the_test_is_not_used(
-    tmp_path, name, costly_s, faults, objection
-):
-    output, starts = sweep(tmp_path, name, costly_s=costly_s)
-    assert says(output, f"VALID: the test passed with {faults} faults.*{NOT_USED}{objection}")
-    assert starts[-faults:] == ["first"] * faults
+    assert says(output, "VALID: .*1 struck during startup")
 
 
 @requires_redis
 @pytest.mark.deep
 def test_a_start_may_be_long_while_it_makes_calls(tmp_path):
-    output, _ = sweep(tmp_path, "long", costly_s=0, ready_s=5)
+    output, _ = sweep(tmp_path, "long", ready_s=5)
     assert says(output, "VALID: ")
 
 

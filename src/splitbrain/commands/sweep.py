@@ -41,7 +41,7 @@ _COMPOSE_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-
 _STANDALONE_RECOVERY_S = 0.1
 _NOT_REPEATED = (
     *("attempt", "as_json", "verbose", "junit", "minutes", "preload"),
-    *("depth", "jobs", "dry_run", "snapshot"),
+    *("depth", "jobs", "dry_run"),
     *("controls", "compare", "double", "show_values"),
 )
 _SETTINGS = (
@@ -195,7 +195,7 @@ def _only_command(
         "Test": ("--act", "--check", "--prepare", "--attempt"),
         "Application": (
             *("--load", "--system", "--compose"),
-            *("--protect", "--setup", "--role", "--passive", "--preload", "--snapshot"),
+            *("--protect", "--setup", "--role", "--passive", "--preload"),
         ),
         "Search": (*(flag for flag, *_ in _SETTINGS), "--exclude", "--startup", "--dry-run"),
         "Leads and controls": (
@@ -310,12 +310,6 @@ def _only_command(
     default=None,
     help="Whether Python programs start from a process that has already imported their libraries. "
     "Default: yes.",
-)
-@click.option(
-    "--snapshot/--no-snapshot",
-    default=None,
-    help="Whether attempts may begin from the data that the programs' first start has left, so that "
-    "they do not repeat a migration. Default: yes.",
 )
 @click.option(
     "--compare/--no-compare",

@@ -55,7 +55,6 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
     occurrences: int = 5
     startup: bool = True
     preload: bool = True
-    snapshot: bool = True
     controls: bool = True
     compare: bool = True
     double: bool = False

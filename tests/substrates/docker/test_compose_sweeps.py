@@ -72,7 +72,7 @@ if not os.path.exists("/own"):
     for name in ("/own", "/v/count"):
         open(name, "a").write("m")
 """
-SNAPSHOT_TEST = """
+MIGRATION_TEST = """
 import pytest, urllib.request
 
 @pytest.mark.sweep(
@@ -324,7 +324,7 @@ def test_each_attempt_starts_from_the_state_after_setup(counters, port, is_repea
 
 @pytest.mark.deep
 @pytest.mark.timeout(900)
-def test_a_snapshot_holds_the_first_start_but_not_a_later_job(tool):
+def test_every_attempt_repeats_a_migration_and_a_later_job(tool):
     mounts = ["./counter.py:/counter.py:ro", "./migrate.py:/migrate.py:ro"]
     web = "python3 /migrate.py; exec python3 /counter.py 81 http://db:5432 /own /v/count"
     services = {
@@ -338,7 +338,7 @@ def test_a_snapshot_holds_the_first_start_but_not_a_later_job(tool):
         "compose.json": json.dumps({"services": services, "volumes": {"data": {}}}),
         "counter.py": COUNTER,
         "migrate.py": MIGRATE,
-        "test_state.py": SNAPSHOT_TEST,
+        "test_state.py": MIGRATION_TEST,
     }
     for name, text in files.items():
         (tool.directory / name).write_text(text)
@@ -352,7 +352,7 @@ def test_a_snapshot_holds_the_first_start_but_not_a_later_job(tool):
     )
     assert result.returncode == 0, result.stdout
     (log,) = tool.store.glob("sweep/2*/logs/web-1.log")
-    assert log.read_text().count("migrating") == 2, result.stdout
+    assert log.read_text().count("migrating") > 2, result.stdout
     assert objects(tool) == []
 
 

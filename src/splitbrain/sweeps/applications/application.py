@@ -99,9 +99,6 @@ class SweptApplication(Protocol):
             files are calls. It then has its own data directory, as if it were the node ``client``.
         servers: the services that can be restarted.
         replicas: those of each service whose replication can be held.
-        setups: the services whose setup runs in each attempt.
-        volatile: the servers whose data a snapshot may not hold.
-        has_snapshot: whether ``save_snapshot`` has succeeded.
         ports: those of 127.0.0.1 at which the proxy and the nodes listen.
     """
 
@@ -115,30 +112,18 @@ class SweptApplication(Protocol):
     action_files: Mapping[str, object] | None
     servers: Mapping[str, SweptServer]
     replicas: Mapping[str, Replicas]
-    setups: frozenset[str]
-    volatile: frozenset[str]
-    has_snapshot: bool
     ports: Collection[int]
     proxies: Proxies
 
     async def open(self, directory: Path, label: str, journal: Journal) -> None:
         """Start the proxy and the servers, and save their data. Logs go to ``logs/NODE.log``."""
 
-    async def start(
-        self,
-        starter: Starter,
-        *,
-        may_preload: bool,
-        from_snapshot: bool = False,
-        omitted_setups: Collection[str] = (),
-    ) -> None:
+    async def start(self, starter: Starter, *, may_preload: bool) -> None:
         """Start the programs for an attempt, with the saved data. Their calls must be released.
 
         Args:
             starter: starts each service of programs, once those that it depends on are ready.
             may_preload: whether this attempt may take shortcuts to start and restart programs.
-            from_snapshot: whether to restore the snapshot, instead of the data that ``open`` saved.
-            omitted_setups: the ``setups`` that do not run. Services that wait for them do not start.
         """
 
     def trace(self, *, is_enabled: bool) -> None:
@@ -146,16 +131,6 @@ class SweptApplication(Protocol):
 
     def has_tracer(self) -> bool:
         """Return whether any node can run under a tracer, as far as is known."""
-
-    async def save_snapshot(self) -> None:
-        """Shut the programs down, and save all data as a second state. ``stop`` must follow.
-
-        Raises:
-            CannotError: that is impossible. The data that ``open`` saved can still be restored.
-        """
-
-    def has_files(self, node: str) -> bool:
-        """Return whether a program or a setup may have stored files that are meant to last."""
 
     async def read_files(self, node: str) -> ProgramFiles:
         """Return a program's regular files. Raise CannotError if they exceed ``FILE_BYTES_MAX``."""

@@ -1,8 +1,7 @@
 """A private copy of a Compose project as the application of a sweep.
 
 Each attempt gets new containers, and the volumes and servers' files that the setup left behind. If
-the result of the setup cannot be saved, each attempt repeats it. A snapshot adds what the programs
-store in their first start.
+the result of the setup cannot be saved, each attempt repeats it.
 """
 
 from __future__ import annotations
@@ -59,9 +58,6 @@ if TYPE_CHECKING:
     from splitbrain.substrates.docker.compose.volumes import MountView
 
 _POLL_S: Final = 0.05
-_SHUTDOWN_S: Final = 5
-"""A program that runs as process 1 often ignores its stop signal."""
-_AFTER_SETUP, _SNAPSHOT = range(2)
 _LOG: Final = logging.getLogger(__name__)
 
 
@@ -121,10 +117,7 @@ class ComposeApplication:
         }
         self.protected = frozenset(map(_public, protect))
         self.passive = frozenset(map(_public, passive))
-        self.setups = self.volatile = frozenset[str]()
         self._running_jobs: set[str] = set()
-        self.has_snapshot = False
-        self._snapshot_images: dict[str, str] = {}
         self.programs = tuple(self._nodes)
         self.spec = TestSpec(
             workload="register", system="compose", substrate="docker", nodes=self.programs
@@ -142,8 +135,6 @@ class ComposeApplication:
         """The port through which splitbrain reads each server's data."""
         self.ports: Collection[int] = ()
         self._starting: list[str] = []
-        self._started: list[str] = []
-        """The services of the latest ``start``."""
         self._notes: set[str] = set()
 
     def _nodes_of(self, services: Collection[str]) -> tuple[str, ...]:
@@ -211,8 +202,6 @@ class ComposeApplication:
             {name: callee for name, (_, callee) in pairs.items() if name not in self.links}
         )
         self.programs = self._nodes_of(roles.programs)
-        self.setups = frozenset(_public(name) for name in roles.jobs if name in self._starting)
-        self.volatile = frozenset(map(_public, filter(self._is_volatile, roles.servers)))
         for node in self.programs:
             if _public(self._nodes[node]) not in self.protected:
                 await self._open_file_link(node)
@@ -311,24 +300,10 @@ class ComposeApplication:
         has_mount = any(mount["Type"] == "tmpfs" for mount in template["Mounts"])
         return has_mount or bool(template["HostConfig"].get("Tmpfs"))
 
-    async def start(
-        self,
-        starter: Starter | None,
-        *,
-        may_preload: bool,
-        from_snapshot: bool = False,
-        omitted_setups: Collection[str] = (),
-    ) -> None:
-        await self._replica.volumes.restore(_SNAPSHOT if from_snapshot else _AFTER_SETUP)
+    async def start(self, starter: Starter | None, *, may_preload: bool) -> None:
+        await self._replica.volumes.restore()
         await self._bypasses.reset()
-        self._started = [
-            name
-            for name in self._starting
-            if not any(
-                _public(needed) in omitted_setups for needed in self._roles.closure([name])
-            )
-        ]
-        await self._bring_up(self._started, starter, from_snapshot=from_snapshot)
+        await self._bring_up(self._starting, starter)
 
     def trace(self, *, is_enabled: bool) -> None:
         for container in self._replica.containers.values():
@@ -337,41 +312,17 @@ class ComposeApplication:
     def has_tracer(self) -> bool:
         return any(container.has_tracer for container in self._replica.containers.values())
 
-    async def save_snapshot(self) -> None:
-        containers = self._containers(self._started)
-        programs = [container for container in containers if container.name in self.programs]
-        await gather_all(container.shut_down(_SHUTDOWN_S) for container in programs)
-        await gather_all(
-            container.shut_down() for container in containers if container not in programs
-        )
-        await self._replica.volumes.save(_SNAPSHOT)
-        images = await gather_all(container.commit() for container in containers)
-        for container, image in zip(containers, images, strict=True):
-            self._snapshot_images[container.name] = image
-        self.has_snapshot = True
-
-    def has_files(self, node: str) -> bool:
-        """A job's calls are not recorded, so it is always assumed to store something."""
-        views = self._replica.volumes.views
-        has_storage = any(view.node == node and not view.mount.is_read_only for view in views)
-        return has_storage or self._nodes[node] in self._roles.jobs
-
     async def _bring_up(
-        self,
-        services: Collection[str],
-        starter: Starter | None = None,
-        *,
-        from_snapshot: bool = False,
+        self, services: Collection[str], starter: Starter | None = None
     ) -> None:
         """Start the services in their order. A job is omitted if it needs a program that is down."""
-        images = self._snapshot_images if from_snapshot else {}
         after = self._roles.after
         tasks = dict[str, asyncio.Task[bool]]()
 
         async def bring_up(name: str) -> bool:
             containers = self._containers([name])
             for container in containers:
-                await container.create(images.get(container.name, ""))
+                await container.create()
             ready = [await asyncio.shield(tasks[other]) for other in after[name] & tasks.keys()]
             if starter and name in self._roles.programs:
                 return await starter(

@@ -9,7 +9,6 @@ import os
 import time
 from collections import ChainMap
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
-from functools import partial
 from pathlib import Path
 from typing import Any, Final, cast
 
@@ -19,7 +18,7 @@ from splitbrain.contracts.deployment import accepts_connections
 from splitbrain.contracts.services import ready_seconds_of
 from splitbrain.contracts.testbed import Journal, Node, RunInfo
 from splitbrain.env.random import Random
-from splitbrain.errors import CannotError, HostError, RequestError
+from splitbrain.errors import CannotError, RequestError
 from splitbrain.harness.setup import LoopPacer
 from splitbrain.runner.catalog import Catalog, make_system, with_system_options
 from splitbrain.runner.specify import make_spec
@@ -71,14 +70,10 @@ from splitbrain.systems.stack.saved_data import (
     clear_directory,
     restarter_of,
     save_data,
-    save_directory,
-    was_restarted,
 )
 from splitbrain.systems.stack.system import StackSystem
 from splitbrain.systems.stack.templates import placeholders, words_of
 
-_DURABLE: Final = ("postgres", "mongodb", "etcd", "zookeeper")
-"""The systems that keep no data only in memory."""
 _SERVER_TIMEOUT_S: Final = 120
 """The servers derive limits from this value, such as PostgreSQL's ``lock_timeout``."""
 
@@ -137,7 +132,6 @@ class StackApplication:
     action_files: Mapping[str, object] | None = None
     servers: Mapping[str, SweptServer] = {}
     replicas: Mapping[str, Replicas] = {}
-    volatile = frozenset[str]()
     _running: RunningStack
     _view: OutsideView
     _reader_view: OutsideView
@@ -168,8 +162,6 @@ class StackApplication:
         self.given_data = frozenset(
             name for name in self._commands if _is_given_data(stack.services[name])
         )
-        self.setups = frozenset(name for name in self._commands if stack.services[name].setup)
-        self.has_snapshot = False
         for server in self._servers:
             for word in words_of(stack.services[server].setup):
                 if any(data_owner(stack, name) for name in placeholders(word)):
@@ -195,7 +187,6 @@ class StackApplication:
         self._system.validate(self.spec)
         self._testbed: LocalTestbed | None = None
         self._restorers: list[_Restorer] = []
-        self._snapshot_restorers: list[_Restorer] = []
         self._preloaders: list[Preloader] = []
         self._is_fresh = True
         self._is_tracing = True
@@ -246,7 +237,9 @@ class StackApplication:
             logs=directory / "logs",
         )
         await self._start_servers()
-        self._restorers = await self._save_servers()
+        self._restorers = await gather_all(
+            save_data(*self._running.service(name)) for name in self._servers
+        )
         for name, restore in zip(self._servers, self._restorers, strict=True):
             await self._expose_to_faults(name, restore)
 
@@ -277,11 +270,6 @@ class StackApplication:
 
     def pids(self, node: str) -> Collection[int]:
         return self._bed.node(node).host.pids()
-
-    async def _save_servers(self) -> list[_Restorer]:
-        return await gather_all(
-            save_data(*self._running.service(name)) for name in self._servers
-        )
 
     async def _open_links(self, ports: Collection[str]) -> dict[str, tuple[int, int]]:
         """Open the test's own links, which the servers' readiness checks must not use.
@@ -368,19 +356,11 @@ class StackApplication:
                 f"Check the logs in {self._bed.files.directory}/logs. {MORE_TIME}"
             ) from None
 
-    async def start(
-        self,
-        starter: Starter,
-        *,
-        may_preload: bool,
-        from_snapshot: bool = False,
-        omitted_setups: Collection[str] = (),
-    ) -> None:
+    async def start(self, starter: Starter, *, may_preload: bool) -> None:
         if not self._is_fresh:
             for name in self.programs:
                 clear_directory(self._bed.node(name).data_dir)
-            restorers = self._snapshot_restorers if from_snapshot else self._restorers
-            await gather_all(restore() for restore in restorers)
+            await gather_all(restore() for restore in self._restorers)
         self._is_fresh = False
         await gather_all(replicas.catch_up() for replicas in self.replicas.values())
         if self._action_data is not None:
@@ -389,44 +369,13 @@ class StackApplication:
             preloader.begin(may_preload=may_preload) for preloader in self._preloaders
         )
         async with self._time_limit(None):
-            await self._running.bring_up(self._commands, starter, omitted_setups)
+            await self._running.bring_up(self._commands, starter)
 
     def trace(self, *, is_enabled: bool) -> None:
         self._is_tracing = is_enabled
 
     def has_tracer(self) -> bool:
         return self._has_tracer
-
-    async def save_snapshot(self) -> None:
-        nodes = [self._bed.node(name) for name in self.programs]
-        await gather_all(node.stop() for node in nodes)
-        await gather_all(node.kill() for node in nodes)  # any processes that they have left
-        restorers = await self._save_servers()
-        self.volatile = frozenset(
-            name
-            for name in self._servers
-            if self._stack.services[name].system not in _DURABLE
-            and was_restarted(self._running.service(name)[0])
-        )
-        for node in nodes:
-            if self.has_files(node.name):
-                restorers.append(await self._save_files(node))
-        self._snapshot_restorers = restorers
-        self.has_snapshot = True
-
-    async def _save_files(self, node: Node) -> _Restorer:
-        parent = self._bed.files.data_root
-        try:
-            restore = await asyncio.to_thread(save_directory, node.data_dir, parent)
-        except OSError as error:
-            raise HostError(f"cannot save the data of {node.name}: {error}") from error
-        return partial(asyncio.to_thread, restore)
-
-    def has_files(self, node: str) -> bool:
-        shared = shared_data_of(self._stack, node.rpartition("-")[0])
-        owners = (node, *(self.services[name][0] for name in shared))
-        directories = (self._bed.node(owner).data_dir for owner in owners)
-        return any(map(os.listdir, filter(os.path.isdir, directories)))
 
     async def read_files(self, node: str) -> ProgramFiles:
         if node == CLIENT and self._action_data is not None:

@@ -34,8 +34,7 @@ class StandaloneApplication:
     servers: Mapping[str, SweptServer] = {}
     replicas: Mapping[str, Replicas] = {}
     ports: Collection[int] = ()
-    protected = passive = given_data = setups = volatile = frozenset[str]()
-    has_snapshot = False
+    protected = passive = given_data = frozenset[str]()
     _files: RunFiles
     _data: ActionData
 
@@ -58,14 +57,7 @@ class StandaloneApplication:
         self.proxies = await Proxies.start(run, self._files.log("proxies"))
         self.action_files = await self._data.open(self.proxies, ())
 
-    async def start(
-        self,
-        starter: Starter,
-        *,
-        may_preload: bool,
-        from_snapshot: bool = False,
-        omitted_setups: Collection[str] = (),
-    ) -> None:
+    async def start(self, starter: Starter, *, may_preload: bool) -> None:
         await self._data.reset()
 
     async def close(self) -> None:
@@ -89,9 +81,6 @@ class StandaloneApplication:
         return self._data.directory
 
     def trace(self, *, is_enabled: bool) -> None:
-        pass
-
-    async def save_snapshot(self) -> None:
         pass
 
     async def stop(self) -> None:
@@ -120,9 +109,6 @@ class StandaloneApplication:
 
     def node(self, name: str) -> SweptProcess:
         raise KeyError(name)
-
-    def has_files(self, node: str) -> bool:
-        raise KeyError(node)
 
     def ready_s(self, node: str) -> float:
         raise KeyError(node)

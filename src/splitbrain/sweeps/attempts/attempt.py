@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import itertools
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, Literal, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from splitbrain.checkers.runs.attempts import (
     ACT,
@@ -20,7 +20,6 @@ from splitbrain.checkers.runs.attempts import (
 )
 from splitbrain.checkers.runs.node_crash import last_relevant_line
 from splitbrain.env.tasks import end_tasks, start_task
-from splitbrain.errors import CannotError
 from splitbrain.history.op import NEMESIS, Op, OpType
 from splitbrain.masking import mask
 from splitbrain.nemesis.triggers.call_points import BEFORE, CallPoint
@@ -37,7 +36,7 @@ from splitbrain.sweeps.applications.disks import ProgramDisks
 from splitbrain.sweeps.attempts.disk_faults import DiskFaults
 from splitbrain.sweeps.attempts.faults import AttemptFaults
 from splitbrain.sweeps.attempts.observer import StateObserver
-from splitbrain.sweeps.attempts.programs import GAP_S, POLL_S, Programs
+from splitbrain.sweeps.attempts.programs import POLL_S, Programs
 from splitbrain.sweeps.attempts.quiet import Quiet
 from splitbrain.sweeps.attempts.race import Race
 from splitbrain.sweeps.attempts.recovery import Recovery
@@ -57,8 +56,7 @@ from splitbrain.sweeps.calls import (
     RaceChoice,
 )
 from splitbrain.sweeps.observing.passivity import Passivity
-from splitbrain.sweeps.observing.snapshot import Start, objection_to_start, saves_work
-from splitbrain.sweeps.observing.traffic import AttemptTraffic, Habits, UsualStart
+from splitbrain.sweeps.observing.traffic import AttemptTraffic, Habits
 from splitbrain.sweeps.observing.triggers import Triggers
 from splitbrain.sweeps.observing.views import look_up_catalog
 from splitbrain.sweeps.planning.failed_starts import FailedStart
@@ -85,8 +83,6 @@ class NextAttempt(NamedTuple):
     """An attempt that the search has chosen.
 
     Attributes:
-        origin: ``first-start`` forbids the snapshot. ``cheapest`` is for the very first attempt: if
-            its start is costly, it saves the snapshot at once, and runs the test from that.
         extended: the services whose startup continues for some seconds after they are ready.
         is_traced: if false, the tracers are used only until the last fault at a file has struck.
         commands: examine the final state, for a starter check.
@@ -98,18 +94,11 @@ class NextAttempt(NamedTuple):
     schedule: AttemptSchedule
     purpose: Purpose
     study: Study | None = None
-    origin: Literal["usual", "first-start", "cheapest"] = "usual"
     extended: frozenset[str] = frozenset()
     is_traced: bool = True
     commands: Sequence[Command] = ()
     choose_fault: Callable[[Observed], str] | None = None
     compares: bool = True
-
-    @property
-    def allows_snapshot(self) -> bool:
-        """A failure is confirmed after a first start, so that a snapshot cannot cause a false alarm."""
-        is_first = self.origin == "first-start" or self.purpose == "confirmation"
-        return not (is_first or self.schedule.is_startup)
 
     @property
     def is_repetition(self) -> bool:
@@ -160,9 +149,6 @@ class SweepAttempt:
         gaps_s: the time from the end of each action to the next one, or to the end of the test.
         bypasses: what has bypassed the proxy, or has been refused.
         plumbing: how many exchanges were not calls.
-        own_start: what the programs have done until ``ready_ns``.
-        is_from_snapshot: whether the programs have started from the snapshot.
-        saved_start: the first start from which this attempt has saved the snapshot, if it has.
         launched_ns: when the data had been reset, and the first program was launched.
         ready_ns: when the application was ready for the test.
         failed_start: after ``finish``, the first program that a fault has left unable to start.
@@ -191,15 +177,7 @@ class SweepAttempt:
         self._habits = habits
         self._study = request.study
         self.bypasses = set[Bypass]()
-        self.is_from_snapshot = False
-        self._may_preload = False
-        self.saved_start: Start | None = None
-        self._begin(habits.first_start)
-
-    def _begin(self, usual: UsualStart) -> None:
-        """Create everything that belongs to one start of the application. The clock begins again."""
-        application, settings, habits = self.application, self.settings, self._habits
-        schedule, request = self.schedule, self._request
+        schedule = request.schedule
         self.ops: list[Op] = []
         self.choices: list[RaceChoice] = []
         self.traffic = AttemptTraffic(
@@ -207,14 +185,14 @@ class SweepAttempt:
         )
         patience = PATIENCE if request.purpose == "confirmation" else 1
         self.programs = Programs(
-            application, usual, self.traffic, self._on_exit, patience=patience
+            application, habits.start, self.traffic, self._on_exit, patience=patience
         )
         self._triggers = Triggers(
             schedule.steps, application, self.traffic, habits.idle, settings
         )
-        disks = None
-        if self._disks is not None:
-            disks = DiskFaults(self._disks, application, settings, self.programs, self.traffic)
+        disk_faults = None
+        if disks is not None:
+            disk_faults = DiskFaults(disks, application, settings, self.programs, self.traffic)
         servers = ServerFaults(
             application,
             settings,
@@ -229,7 +207,7 @@ class SweepAttempt:
             self._triggers,
             self.traffic,
             settings,
-            disks=disks,
+            disks=disk_faults,
             servers=servers,
             redeliveries=Redeliveries(application, settings, self.programs, self.traffic),
             record=partial(self.record, NEMESIS, "info"),
@@ -240,7 +218,6 @@ class SweepAttempt:
             self.programs,
             self.faults,
             self.traffic,
-            usual,
             recovery_s=recovery_s,
             ready_s=settings.ready_s or READY_S,
             extended=request.extended,
@@ -362,16 +339,7 @@ class SweepAttempt:
 
     async def start(self, *, may_preload: bool) -> None:
         """Reset the application, and wait until it is ready. A repetition waits longer for that."""
-        self._may_preload = may_preload
-        habits = self._habits
-        if self._request.allows_snapshot and habits.snapshot.state != "unused":
-            await self._start_from_snapshot()
-        else:
-            await self._launch(habits.first_start)
-            may_save = self._request.origin == "cheapest" and not self.application.setups
-            if may_save and self.own_start.is_costly:
-                habits.snapshot.state = "trial"
-                await self._start_from_snapshot()
+        await self._launch(may_preload=may_preload)
         self._supervisor.append(start_task(self._supervise()))
         if self._study and self.application.programs:
             await self._watch_idle_calls(self._study.idle_s)
@@ -390,63 +358,11 @@ class SweepAttempt:
         while self.quiet.is_disturbed():  # noqa: ASYNC110 - exits can only be polled
             await asyncio.sleep(POLL_S)
 
-    async def _start_from_snapshot(self) -> None:
-        """Save the snapshot if necessary. If it turns out to be useless, make a first start instead."""
-        snapshot = self._habits.snapshot
-        objection = ""
-        try:
-            if snapshot.state == "trial" or not self.application.has_snapshot:
-                await self._save_snapshot()
-            await self._launch(self._habits.later_start, from_snapshot=True)
-        except CannotError as error:
-            if self.is_from_snapshot:
-                failure = "a start from its data failed"
-            else:
-                failure = "it could not be saved"
-            objection = f"{failure} ({str(error).splitlines()[0]})"
-        else:
-            if snapshot.state == "used":
-                return
-            first = self.saved_start
-            assert first is not None
-            programs = {self.traffic.service_of[node] for node in self.application.programs}
-            mocks = programs & (self.application.protected | self.application.passive)
-            volatile = self.application.volatile | mocks | (programs - first.storing())
-            objection = objection_to_start(first, self.own_start, volatile)
-            if not objection and saves_work(first, self.own_start):
-                snapshot.state = "used"
-                return
-        await self.stop()
-        await self._launch(self._habits.first_start)
-        snapshot.give_up(objection)  # not earlier, because preloading may have been the cause
-
-    async def _save_snapshot(self) -> None:
-        """Make a first start without the test, unless this attempt has just done so."""
-        if not self.ready_ns:
-            # The usual calls would end the start early, and a later start has none yet.
-            await self._launch(
-                UsualStart(), omitted_setups=self._habits.snapshot.omitted_setups
-            )
-        await self._startup.await_end_of_writes(max(2 * GAP_S, self.settings.quiet_s))
-        self.saved_start = self._startup.summary()
-        await self._collect_bypasses()
-        self._is_over = True
-        await self.application.save_snapshot()
-        await self.stop()
-
-    async def _launch(
-        self,
-        usual: UsualStart,
-        *,
-        from_snapshot: bool = False,
-        omitted_setups: Collection[str] = (),
-    ) -> None:
+    async def _launch(self, *, may_preload: bool) -> None:
         """Reset the data, and start the programs, which must not be running."""
         application = self.application
         await application.proxies.catch_up()
-        self._begin(usual)
         self._choose_tracing()
-        self.is_from_snapshot = from_snapshot
         links = list(application.links)
         has_programs = bool(application.programs)
         early_steps = [step for step in self.schedule.steps if step.point.is_startup]
@@ -458,13 +374,8 @@ class SweepAttempt:
             catalog=self._habits.catalog,
             random_names=self._habits.random_names,
         )
-        await self._startup.run(
-            may_preload=self._may_preload,
-            from_snapshot=from_snapshot,
-            omitted_setups=omitted_setups,
-        )
+        await self._startup.run(may_preload=may_preload)
         self._triggers.update((), may_act=False)
-        self.own_start = self._startup.summary()
         self.ready_ns = self.time_ns()
         self.launched_ns = self._startup.launched_ns or self.ready_ns
 

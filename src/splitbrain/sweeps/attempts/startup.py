@@ -18,9 +18,8 @@ from splitbrain.nemesis.triggers.call_points import Name
 from splitbrain.sweeps.applications.application import SweptApplication
 from splitbrain.sweeps.attempts.faults import AttemptFaults
 from splitbrain.sweeps.attempts.programs import GAP_S, POLL_S, Programs
-from splitbrain.sweeps.observing.snapshot import Start, is_write
-from splitbrain.sweeps.observing.traffic import AttemptTraffic, UsualStart
-from splitbrain.sweeps.settings import LONG_START, PATIENCE
+from splitbrain.sweeps.observing.traffic import AttemptTraffic
+from splitbrain.sweeps.settings import LONG_START
 from splitbrain.systems.stack.running import Launch
 
 _LINGER_S: Final = 6.0
@@ -45,7 +44,6 @@ class AttemptStartup:
         programs: Programs,
         faults: AttemptFaults,
         traffic: AttemptTraffic,
-        usual: UsualStart,
         *,
         recovery_s: float,
         ready_s: float,
@@ -55,7 +53,7 @@ class AttemptStartup:
         self._programs = programs
         self._faults = faults
         self._traffic = traffic
-        self._usual = usual
+        self._usual = traffic.habits.start
         self._recovery_s = recovery_s
         self._ready_s = ready_s
         self._extended = extended
@@ -63,16 +61,9 @@ class AttemptStartup:
         self.abandoned: set[str] = set()
         self._has_fault = any(step.point.is_startup for step in faults.waiting)
 
-    async def run(
-        self, *, may_preload: bool, from_snapshot: bool, omitted_setups: Collection[str]
-    ) -> None:
+    async def run(self, *, may_preload: bool) -> None:
         """Return when the test can begin, or raise NodeFailed if a program fails without a fault."""
-        await self._application.start(
-            self._start_service,
-            may_preload=may_preload,
-            from_snapshot=from_snapshot,
-            omitted_setups=omitted_setups,
-        )
+        await self._application.start(self._start_service, may_preload=may_preload)
         if nodes := self._programs.launched:  # a program may continue to start after a setup
             if await self._settle(nodes, self._usual.prelude, GAP_S):
                 self._programs.forget_exits()
@@ -81,56 +72,6 @@ class AttemptStartup:
             for node, took_s in self._programs.took_s.items():
                 self._usual.took_s[node] = max(self._usual.took_s.get(node, 0), took_s)
         self._traffic.end_startup()
-
-    def summary(self) -> Start:
-        """Describe the start so far."""
-        traffic, application = self._traffic, self._application
-        first_writes: dict[Name, int] = {}
-        for call in filter(is_write, traffic.all_calls):
-            first_writes.setdefault(call.name, call.replied_ns or call.sent_ns)
-        written_ns = max(first_writes.values(), default=self.launched_ns)
-        with_files = filter(application.has_files, application.programs)
-        setups_with_files = [
-            name
-            for name in application.setups
-            if any(map(application.has_files, application.services[name]))
-        ]
-        return Start(
-            calls=list(traffic.all_calls),
-            startup_calls=traffic.startup_calls,
-            took_s=dict(self._programs.took_s),
-            writing_s=(written_ns - self.launched_ns) / 1e9,
-            has_files=frozenset(
-                [*(traffic.service_of[node] for node in with_files), *setups_with_files]
-            ),
-        )
-
-    async def await_end_of_writes(self, quiet_s: float) -> None:
-        """Wait for work that continues after the start, so that a snapshot does not interrupt it.
-
-        Heartbeats may be unknown yet, so repeated writes prolong this only up to a limit.
-        """
-        traffic, programs = self._traffic, self._programs
-        began_s = time.monotonic()
-        while True:
-            now_s = time.monotonic()
-            since_ns = traffic.time_ns() - quiet_s * 1e9
-            has_pending_write = any(
-                call.may_write and not call.is_idle for call in traffic.pending.values()
-            )
-            is_writing = has_pending_write or any(
-                (call.replied_ns or call.sent_ns) > since_ns
-                for call in filter(is_write, traffic.all_calls)
-            )
-            if not (is_writing or await self._application.is_busy(programs.launched)):
-                return
-            progress_s = max(began_s, *traffic.migrated_s.values(), 0)
-            limit_s = min(
-                progress_s + PATIENCE * self._recovery_s, began_s + LONG_START * self._ready_s
-            )
-            if now_s > limit_s:
-                return
-            await asyncio.sleep(4 * POLL_S)
 
     async def _start_service(self, launches: Mapping[str, Launch]) -> bool:
         if not self.launched_ns:

@@ -34,7 +34,6 @@ from splitbrain.sweeps.calls import (
 )
 from splitbrain.sweeps.observing.exclusions import Exclusions
 from splitbrain.sweeps.observing.idle import IdleCalls
-from splitbrain.sweeps.observing.snapshot import SnapshotPolicy
 from splitbrain.sweeps.observing.views import CatalogLookup
 
 _CLEANUP_S: Final = 0.1
@@ -44,7 +43,7 @@ _DATABASES: Final = ("postgres", "mysql", "mongodb")
 
 @dataclass
 class UsualStart:
-    """What each node does in every start of one kind.
+    """What each node does in every start.
 
     Attributes:
         startup: the calls that it makes before it is ready.
@@ -65,8 +64,7 @@ class Habits:
         work_s: the longest time for which the application has worked before a check.
         late_polls: the idle calls that begin only with the test.
         unprompted: the fingerprints of calls that can coincide with a check, which does not cause them.
-        first_start: a start from the data after the servers' setup.
-        later_start: a start from the snapshot.
+        start: what the programs do in every start.
         failed_preparations: the test's calls that fail before its first action.
         storing: the unprotected programs that keep data in files.
         listeners: the programs that wait for a server's messages, each with that server.
@@ -84,9 +82,7 @@ class Habits:
     work_s: float = 0.0
     late_polls: set[Name] = field(default_factory=set)
     unprompted: set[tuple[Name, str]] = field(default_factory=set)
-    first_start: UsualStart = field(default_factory=UsualStart)
-    later_start: UsualStart = field(default_factory=UsualStart)
-    snapshot: SnapshotPolicy = field(default_factory=SnapshotPolicy)
+    start: UsualStart = field(default_factory=UsualStart)
     failed_preparations: set[Name] = field(default_factory=set)
     storing: frozenset[str] = frozenset()
     listeners: set[tuple[str, str]] = field(default_factory=set)

@@ -63,7 +63,6 @@ class Meter:
     Attributes:
         phases: those of the shortest such attempt.
         cpu_share: the share of the machine's CPU time that was used during that attempt.
-        first_start_s: the time of the programs' first start, if other starts are from a snapshot.
         copy_start_s: an estimate of the time until a new copy can make a planned attempt.
         used_bytes: how much the free memory has fallen since the sweep began.
     """
@@ -75,7 +74,6 @@ class Meter:
         self._usage = cpu_usage()
         self.phases = Phases()
         self.cpu_share = 0.0
-        self.first_start_s = 0.0
         self.copy_start_s = 0.0
         self.used_bytes = 0
 
@@ -94,8 +92,6 @@ class Meter:
         check_ns = completed_ns - invoked_ns
         if not self.copy_start_s:
             self.copy_start_s = _PROCESS_START_S + seconds
-        if attempt.saved_start is not None:
-            self.first_start_s = attempt.saved_start.seconds
         if not any(self.phases) or seconds < sum(self.phases):
             self.phases = Phases(
                 reset=attempt.launched_ns / 1e9,
@@ -122,7 +118,7 @@ class Meter:
         if step.fault in RESTARTS:
             seconds += self._settings.recovery_s
         if step.point.is_startup:
-            seconds += self._settings.recovery_s + self.first_start_s
+            seconds += self._settings.recovery_s
         return seconds
 
     def projected_s(self, schedules: Sequence[AttemptSchedule], jobs: int) -> float:

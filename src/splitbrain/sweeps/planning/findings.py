@@ -95,7 +95,6 @@ class SweepFindings:
     has_programs: bool = False
     has_disks: bool = False
     has_active_programs: bool = False
-    uses_snapshot: bool = False
     is_single: bool = False
     unrepeated: int = 0
     unsettled: int = 0

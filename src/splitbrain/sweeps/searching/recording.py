@@ -6,10 +6,8 @@
 3. Two or three recordings provide the calls for the plan.
 4. If a program has written just after it was ready, one more recording extends its startup.
 
-If the first start is worth saving, steps 2 and 3 begin from a snapshot. They are repeated without it
-if the test does not pass from it, or makes other calls. All steps are repeated without the tracers if
-the test passes only without them. Steps 2 and 3 are also repeated if they show that words in the
-names of calls are random, which the proxy then masks.
+All steps are repeated without the tracers if the test passes only without them. Steps 2 and 3 are
+also repeated if they show that words in the names of calls are random, which the proxy then masks.
 """
 
 from __future__ import annotations
@@ -19,7 +17,6 @@ import math
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
-from itertools import chain
 from typing import Final
 
 from splitbrain.checkers.runs.attempts import ACT
@@ -33,7 +30,6 @@ from splitbrain.sweeps.calls import (
 )
 from splitbrain.sweeps.observing import passivity
 from splitbrain.sweeps.observing.random_names import rename
-from splitbrain.sweeps.observing.snapshot import FAILED, difference, objection_remark
 from splitbrain.sweeps.observing.traffic import Habits
 from splitbrain.sweeps.planning import decisions, gaps, timers
 from splitbrain.sweeps.planning.leaks import FirstCalls
@@ -45,11 +41,6 @@ from splitbrain.sweeps.searching.trials import Attempts, SweepTrials, Tried
 _IDLE_S: Final = 2.2
 """How long the first attempt watches the application before the test."""
 _MARGIN_S: Final = 0.5
-_STARTUP_RECORDINGS: Final = 2
-
-
-class _BadSnapshotError(Exception):
-    """The recordings must be repeated without the snapshot. The argument is the objection."""
 
 
 class _TracerError(Exception):
@@ -58,31 +49,6 @@ class _TracerError(Exception):
 
 class _RandomNamesError(Exception):
     """The recordings must be repeated, because the proxy now masks further parts of names."""
-
-
-class _Checkpoint:
-    """What the sweep had learned before it tried the snapshot, including its first attempt."""
-
-    def __init__(self, trials: SweepTrials, first: SweepAttempt | None) -> None:
-        self._trials = trials
-        self.first = first
-        self._habits = copy.deepcopy(trials.habits)
-        self._findings = copy.deepcopy(trials.findings)
-        self._may_preload = trials.may_preload
-        self._longest_s = trials.longest_s
-
-    def restore(self) -> None:
-        trials, habits = self._trials, self._trials.habits
-        habits.idle = self._habits.idle
-        habits.lookup = self._habits.lookup
-        habits.work_s = self._habits.work_s
-        habits.late_polls = self._habits.late_polls
-        habits.unprompted = self._habits.unprompted
-        habits.failed_preparations = self._habits.failed_preparations
-        vars(trials.findings).update(vars(self._findings))
-        trials.may_preload = self._may_preload
-        trials.longest_s = self._longest_s
-        trials.first_calls = None
 
 
 class HabitRecorder:
@@ -94,15 +60,10 @@ class HabitRecorder:
         self._settings = trials.settings
         self._habits = trials.habits
         self._findings = trials.findings
-        self._checkpoint = _Checkpoint(trials, None)
-        self._may_try_snapshot = False
-        self._has_used_snapshot = False
 
     def record(self) -> Attempts[bool]:
         """Run the test without faults, and return whether the sweep could be planned."""
         is_planned = yield from self._record_under_any_tracer()
-        if objection := self._habits.snapshot.objection:
-            self._findings.remarks.append(objection_remark(objection))
         if passive := self._application.passive:
             self._findings.remarks.append(passivity.assumption(passive))
         if self._habits.lookup is not None:
@@ -112,29 +73,21 @@ class HabitRecorder:
         return is_planned
 
     def _record_under_any_tracer(self) -> Attempts[bool]:
-        while True:
-            beginning = self._checkpoint
-            try:
-                return (yield from self._record_from_any_start())
-            except _TracerError as error:
-                beginning.restore()
-                habits = self._habits
-                vars(habits).update(vars(Habits(habits.exclusions)))
-                self._trials.give_up_tracers(str(error))
-                self._trials.disowns_attempts = True
-                self._checkpoint = _Checkpoint(self._trials, None)
-
-    def _record_from_any_start(self) -> Attempts[bool]:
-        self._may_try_snapshot = self._settings.snapshot and self._trials.only is None
-        self._has_used_snapshot = False
+        """If the tracers break the test, forget all that was learned, and begin again without them."""
+        trials = self._trials
+        findings = copy.deepcopy(trials.findings)
+        may_preload = trials.may_preload
         try:
-            return (yield from self._watch(self._record_all(None)))
-        except _BadSnapshotError as error:
-            self._checkpoint.restore()
-            self._habits.snapshot.give_up(str(error))
-            self._may_try_snapshot = False
-            self._has_used_snapshot = False
-            return (yield from self._watch(self._record_all(self._checkpoint.first)))
+            return (yield from self._watch(self._record_all()))
+        except _TracerError as error:
+            vars(trials.habits).update(vars(Habits(trials.habits.exclusions)))
+            vars(trials.findings).update(vars(findings))
+            trials.may_preload = may_preload
+            trials.longest_s = 0.0
+            trials.first_calls = None
+            trials.give_up_tracers(str(error))
+            trials.disowns_attempts = True
+        return (yield from self._watch(self._record_all()))
 
     def _decide(self, request: NextAttempt) -> Attempts[Tried | None]:
         tried = yield from self._trials.decide(request)
@@ -143,41 +96,23 @@ class HabitRecorder:
         return tried
 
     def _watch(self, attempts: Attempts[bool]) -> Attempts[bool]:
-        """Pass attempts through, and end them if they refute the snapshot or a passive service."""
+        """Pass attempts through, and end them if they refute a passive service."""
         request = next(attempts)
         while True:
             tried = yield request
             if violations := tried.attempt.passivity.violations:
                 self._findings.obstacle = passivity.violation_gap(violations)
                 return False
-            self._check_snapshot(request, tried)
             try:
                 request = attempts.send(tried)
             except StopIteration as end:
                 return bool(end.value)
 
-    def _check_snapshot(self, request: NextAttempt, tried: Tried) -> None:
-        trials, attempt, snapshot = self._trials, tried.attempt, self._habits.snapshot
-        if self._has_used_snapshot and snapshot.state == "unused":
-            raise _BadSnapshotError(snapshot.objection)
-        if attempt.saved_start is not None and trials.first_calls is not None:
-            trials.first_calls.compare(attempt.saved_start.calls)
-        if attempt.is_from_snapshot:
-            self._has_used_snapshot = True
-        delays_checks = request.study is not None and bool(request.study.pauses_s)
-        is_preloaded = trials.may_preload and trials.first_calls is not None
-        gets_second_chance = delays_checks or is_preloaded
-        if attempt.is_from_snapshot and tried.result != "passed" and not gets_second_chance:
-            raise _BadSnapshotError(FAILED)
-
-    def _record_all(self, first: SweepAttempt | None) -> Attempts[bool]:
-        if first is None:
-            first = yield from self._record_first()
+    def _record_all(self) -> Attempts[bool]:
+        first = yield from self._record_first()
         if first is None:
             return False
         self._trials.first_calls = FirstCalls(_tested_calls(first), self._habits.idle)
-        if self._may_try_snapshot and not first.is_from_snapshot:
-            self._consider_snapshot(first)
         while True:
             try:
                 return (yield from self._record_others(first))
@@ -191,8 +126,6 @@ class HabitRecorder:
     def _rename(self, first: SweepAttempt) -> None:
         """The first attempt is not repeated, because only it can show that state has leaked."""
         names = self._habits.random_names
-        if first.saved_start is not None:
-            rename(first.saved_start.calls, names)
         for call in rename(first.traffic.all_calls, names):
             if call.is_idle:
                 self._habits.idle.learn(call)
@@ -201,7 +134,9 @@ class HabitRecorder:
         if self._needs_control(first) and not (yield from self._make_control(first)):
             return False
         if self._trailing_writes(first):
-            self._reject_trailing_writes(first)
+            text = "the application was still writing after the test had ended"
+            advice = "check the result with sweep.eventually"
+            self._findings.obstacle = Reason("unchecked", text, advice)
             return False
         recordings = list[SweepAttempt]()
         is_single = self._trials.only is not None
@@ -212,13 +147,8 @@ class HabitRecorder:
             recordings.append(recording)
         self._check_names()
         self._mark_idle(first.traffic.all_calls)
-        first_starts: list[SweepAttempt] | None = recordings
-        if self._has_used_snapshot:
-            first_starts = yield from self._compare_starts(first, recordings)
-        if first_starts is None:
-            return False
-        late_writes = yield from self._find_late_writes(first, first_starts)
-        self._make_plan(first, recordings, first_starts, late_writes)
+        late_writes = yield from self._find_late_writes(first, recordings)
+        self._make_plan(first, recordings, late_writes)
         self._check_exclusions(first, recordings)
         return True
 
@@ -236,23 +166,23 @@ class HabitRecorder:
             self._findings.remarks += gaps.hidden_write_remarks(pattern, hidden)
 
     def _find_late_writes(
-        self, first: SweepAttempt, first_starts: Sequence[SweepAttempt]
+        self, first: SweepAttempt, recordings: Sequence[SweepAttempt]
     ) -> Attempts[list[Observed]]:
         """Return the writes that programs make by themselves, just after they are ready.
 
         An extended startup separates them from those that a setup or a fixture causes.
         """
         settings, idle = self._settings, self._habits.idle
-        if not (first_starts and settings.startup and settings.depth == "full"):
+        if not (recordings and settings.startup and settings.depth == "full"):
             return []
-        usual = {call.point for start in first_starts for call in start.traffic.startup_calls}
+        usual = {call.point for start in recordings for call in start.traffic.startup_calls}
         suspects = timers.late_writes(first.traffic.early_calls, usual, idle)
         services = (
             frozenset(call.name.caller for call in suspects) - self._application.protected
         )
         if not (services and settings.faults):
             return []
-        request = NextAttempt(NO_FAULTS, "recording", origin="first-start", extended=services)
+        request = NextAttempt(NO_FAULTS, "recording", extended=services)
         tried = yield from self._trials.make(request)
         if tried.result != "passed":
             text = (
@@ -263,74 +193,17 @@ class HabitRecorder:
         writes = timers.late_writes(tried.attempt.traffic.startup_calls, usual, idle)
         return [replace(call, is_idle=False, is_poll=False) for call in writes]
 
-    def _reject_trailing_writes(self, first: SweepAttempt) -> None:
-        if first.is_from_snapshot:
-            raise _BadSnapshotError(FAILED)
-        text = "the application was still writing after the test had ended"
-        self._findings.obstacle = Reason(
-            "unchecked", text, "check the result with sweep.eventually"
-        )
-
     def _record_first(self) -> Attempts[SweepAttempt | None]:
         """Make the first attempt, and return it if the test can be swept."""
-        request = NextAttempt(NO_FAULTS, "recording", Study(_IDLE_S))
-        if self._may_try_snapshot and self._settings.depth != "full":
-            request = request._replace(origin="cheapest")
-        tried = yield from self._decide(request)
-        if tried is None:
+        first = yield from self._record(Study(_IDLE_S))
+        if first is None or not self._has_calls(first):
             return None
-        if self._has_calls(tried.attempt):
-            return tried.attempt
-        if tried.attempt.is_from_snapshot:
-            raise _BadSnapshotError(FAILED)
-        return None
+        return first
 
     def _mark_idle(self, calls: Sequence[Observed]) -> None:
         """The calls of the first attempt were made before all idle calls were known."""
         for call in calls:
             call.is_idle = self._habits.idle.includes(call)
-
-    def _consider_snapshot(self, first: SweepAttempt) -> None:
-        """Let the next attempt try a snapshot, if the first start has done enough work."""
-        snapshot, start = self._habits.snapshot, first.own_start
-        self._mark_idle(start.calls)
-        if start.is_worth_saving and first.saved_start is None and not snapshot.objection:
-            self._checkpoint = _Checkpoint(self._trials, first)
-            snapshot.state = "trial"
-            snapshot.omitted_setups = self._application.setups & start.storing()
-
-    def _compare_starts(
-        self, first: SweepAttempt, recordings: Sequence[SweepAttempt]
-    ) -> Attempts[list[SweepAttempt] | None]:
-        """Return further recordings after a first start, as far as they are needed.
-
-        They provide the calls of the startup, and show whether a difference is a coincidence.
-        """
-        summary = (
-            "the test behaves the same after a second start (attempts begin from a snapshot)"
-        )
-        text = summary
-        first_starts = list[SweepAttempt]()
-        if first.is_from_snapshot:
-            text += "; it has never run after a first start"
-        else:
-            later = [attempt.traffic.calls for attempt in recordings]
-            count = 1 if difference([first.traffic.calls], later) else 0
-            if self._settings.depth == "full" and self._settings.startup:
-                count = _STARTUP_RECORDINGS
-            for _ in range(count):
-                request = NextAttempt(NO_FAULTS, "recording", origin="first-start")
-                tried = yield from self._decide(request)
-                if tried is None:
-                    return None
-                first_starts.append(tried.attempt)
-            self._check_names()
-            earlier = [attempt.traffic.calls for attempt in (first, *first_starts)]
-            if objection := difference(earlier, later):
-                raise _BadSnapshotError(objection)
-        text += "; snapshot=False injects all faults after a first start"
-        self._findings.remarks.append(Remark(Label.ASSUMED, text, summary))
-        return first_starts
 
     def look_for_timers(self) -> Attempts[None]:
         """Make a last control attempt, which shows whether a timer causes a call without the test."""
@@ -435,10 +308,8 @@ class HabitRecorder:
         self,
         first: SweepAttempt,
         recordings: Sequence[SweepAttempt],
-        first_starts: Sequence[SweepAttempt],
         late_writes: Sequence[Observed],
     ) -> None:
-        """``first_starts`` are the recordings that have not begun from the snapshot."""
         application, plan, findings = self._application, self._trials.plan, self._findings
         self._trials.unkillable.update(
             name
@@ -452,31 +323,22 @@ class HabitRecorder:
         own_writes = [call.writes for call in last.traffic.calls if call.node == CLIENT]
         self._habits.reads_own_write = any(own_writes) and not own_writes[-1]
         findings.has_race = any(last.actions)
-        start = first.saved_start if first.is_from_snapshot else first.own_start
-        assert start is not None
-        seen = list(
-            chain(start.calls, *(each.traffic.all_calls for each in (first, *recordings)))
-        )
+        seen = [call for attempt in (first, *recordings) for call in attempt.traffic.all_calls]
         storing = storing_programs(seen, application.given_data)
         plan.storing = storing - application.protected - self._trials.unkillable
         self._habits.storing = plan.storing
         plan_server_faults(self._trials, last, seen)
         plan.add_recordings([attempt.traffic.calls for attempt in recordings or [first]])
-        self._mark_idle(start.calls)
-        plan.add_startups(
-            [start.startup_calls, *(attempt.traffic.startup_calls for attempt in first_starts)]
-        )
+        plan.add_startups([attempt.traffic.startup_calls for attempt in (first, *recordings)])
         plan.add_late_writes(late_writes)
         plan.add_orders("", last.choices)
-        for recording in dict.fromkeys((*recordings, *first_starts)):
+        for recording in recordings:
             plan.account(NO_FAULTS, recording.traffic.all_calls)
         if recordings and self._trials.first_calls is not None:
             plan.add_first_calls(self._trials.first_calls.surplus())
         unswept = [(call, plan.scope_reason(call)) for call in first.traffic.all_calls]
         unswept += [(call, decisions.after_test(call)) for call in first.trailing_calls]
         plan.ledger.tally((call, reason) for call, reason in unswept if reason)
-        if first.is_from_snapshot:
-            plan.account(NO_FAULTS, start.calls)
 
 
 def _acted_ns(attempt: SweepAttempt) -> int:

@@ -65,7 +65,6 @@ class SweepSearch:
                 "the time ran out before the first fault, while the test's calls were recorded"
             )
             self._findings.obstacle = Reason("budget", text)
-        self._findings.uses_snapshot = self._habits.snapshot.state == "used"
         if not self._is_planned or self._trials.only is not None:
             return self._is_planned
         self._plan.deepen_if_empty()

@@ -1,8 +1,8 @@
 """Makes one attempt alone, with its retries and confirmations, and collects what attempts show.
 
-A failure counts only if it recurs in a *confirmation*, which runs alone, and without the snapshot or
+A failure counts only if it recurs in a *confirmation*, which runs alone, and without
 preloaded libraries. Otherwise, the sweep's own shortcuts could cause a false alarm. A failure that
-does not recur makes the verdict unknown, unless parallel attempts or an aged snapshot explain it.
+does not recur makes the verdict unknown, unless parallel attempts explain it.
 
 A confirmation also runs without the tracers. If it then passes each time, and fails again with them,
 they have caused the failure, and the attempt counts as passed.
@@ -30,7 +30,6 @@ from splitbrain.sweeps.calls import CLIENT, NO_FAULTS, AttemptSchedule, Observed
 from splitbrain.sweeps.observing import passivity
 from splitbrain.sweeps.observing.exclusions import Exclusions
 from splitbrain.sweeps.observing.random_names import NameComparison
-from splitbrain.sweeps.observing.snapshot import objection_remark
 from splitbrain.sweeps.observing.traffic import Habits
 from splitbrain.sweeps.planning import decisions, gaps
 from splitbrain.sweeps.planning.failed_starts import FailedStart, FailedStartLead
@@ -270,9 +269,6 @@ class SweepTrials:
         if tried.result == "passed":
             self.record_pass(tried.trace, had_error=had_error)
             return tried
-        is_expected = tried.result == "missed" and is_optional
-        if not is_expected and (yield from self._has_snapshot_aged(request, tried)):
-            return (yield from self.decide(request))
         if tried.result == "failed":
             return (yield from self._confirm(request, tried))
         if tried.result == "error":
@@ -345,8 +341,6 @@ class SweepTrials:
             self.unconfirmed = None
             self.collect(tried.trace)
             if tried.result == "failed":
-                if (yield from self._has_snapshot_aged(request, tried)):
-                    return (yield from self.decide(request))
                 return (yield from self._confirm(request, tried))
             if tried.result == "passed":
                 passed = tried
@@ -357,18 +351,6 @@ class SweepTrials:
             return (yield from self.decide(request))
         self.record_pass(passed.trace, had_error=False)
         return passed
-
-    def _has_snapshot_aged(self, request: NextAttempt, tried: Tried) -> Attempts[bool]:
-        """Give the snapshot up if the test no longer passes from it, as when a key has expired."""
-        if request.schedule == NO_FAULTS or not tried.attempt.is_from_snapshot:
-            return False
-        control = yield NextAttempt(NO_FAULTS, "recording")
-        if control.result == "passed" and not control.attempt.traffic.has_unfinished_work():
-            return False
-        snapshot = self.habits.snapshot
-        snapshot.give_up("the test behaved differently when its data had aged")
-        self.findings.remarks.append(objection_remark(snapshot.objection))
-        return True
 
     def record_miss(self, miss: Finished) -> None:
         """Give up a fault that has not found its call."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 from urllib.parse import unquote, urlsplit
@@ -140,14 +140,7 @@ class LocalServers(StackApplication):
             broker = cast("RabbitMQDeployment", cluster.deployment)
             await broker.add_login(server.user, server.password, server.database or "/")
 
-    async def start(
-        self,
-        starter: Starter,
-        *,
-        may_preload: bool,
-        from_snapshot: bool = False,
-        omitted_setups: Collection[str] = (),
-    ) -> None:
+    async def start(self, starter: Starter, *, may_preload: bool) -> None:
         if self.needs_reset:
             self.needs_reset = self._is_fresh = False
             await super().start(starter, may_preload=False)
@@ -198,14 +191,7 @@ class ComposeServers(ComposeApplication):
     def environment(self) -> Mapping[str, str]:
         return environment_of(list(self._expected()))
 
-    async def start(
-        self,
-        starter: Starter | None,
-        *,
-        may_preload: bool,
-        from_snapshot: bool = False,
-        omitted_setups: Collection[str] = (),
-    ) -> None:
+    async def start(self, starter: Starter | None, *, may_preload: bool) -> None:
         if self.needs_reset:
             self.needs_reset = False
             await self._restart()

@@ -49,12 +49,6 @@ def reason_remarks(
         yield Remark("", f"and {len(further) - _FURTHER_MAX} more")
     if first.name == _UNCONFIRMED and findings.has_programs and settings.preload:
         yield Remark(Label.CAUSE, "probably timing, or the preloading of libraries (preload)")
-    if first.name == _UNCONFIRMED and findings.uses_snapshot:
-        yield Remark(
-            Label.CAUSE,
-            "possibly the snapshot: the failure followed a second start, and neither the "
-            "confirmations nor the repeat command do; snapshot=False tests only first starts",
-        )
     usual_advice = {
         "budget": f"to allow more time, raise {flags.minutes}",
         DRY_RUN: f"to run the sweep, remove {flags.dry_run}",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import graphlib
 import posixpath
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, cast
@@ -121,31 +121,13 @@ class RunningStack(RunningComposite):
     async def ready(self) -> None:
         await self.bring_up(self._order)
 
-    async def bring_up(
-        self,
-        names: Sequence[str],
-        starter: Starter | None = None,
-        omitted_setups: Collection[str] = (),
-    ) -> None:
+    async def bring_up(self, names: Sequence[str], starter: Starter | None = None) -> None:
         """Start and set up these services in order. Any others that they need must be running.
 
-        With a ``starter``, all of them must be commands. A service that waits for an omitted setup
-        does not start.
+        With a ``starter``, all of them must be commands.
         """
-        unfinished = set(omitted_setups)
-        done: dict[str, asyncio.Event] = {}
-        for name in self._order:
-            if unfinished.intersection(self._stack.services[name].after):
-                unfinished.add(name)
-            elif name in names:
-                done[name] = asyncio.Event()
-        tasks = [
-            asyncio.create_task(
-                self._bring_up(name, done, starter, may_set_up=name not in omitted_setups)
-            )
-            for name in names
-            if name in done
-        ]
+        done = {name: asyncio.Event() for name in names}
+        tasks = [asyncio.create_task(self._bring_up(name, done, starter)) for name in names]
         try:
             await asyncio.gather(*tasks)
         finally:
@@ -154,12 +136,7 @@ class RunningStack(RunningComposite):
             raise_crash(self._testbed)
 
     async def _bring_up(
-        self,
-        name: str,
-        done: Mapping[str, asyncio.Event],
-        starter: Starter | None,
-        *,
-        may_set_up: bool,
+        self, name: str, done: Mapping[str, asyncio.Event], starter: Starter | None
     ) -> None:
         service = self._stack.services[name]
         for other in done.keys() & service.after:
@@ -173,7 +150,7 @@ class RunningStack(RunningComposite):
             is_ready = True
         else:
             is_ready = await starter(self._launches(name))
-        if service.setup and is_ready and may_set_up:
+        if service.setup and is_ready:
             self._steps[name] = "has not finished its setup"
             await self._set_up(name)
         del self._steps[name]

@@ -87,11 +87,6 @@ async def restarter_of(
     return service.start
 
 
-def was_restarted(running: RunningSystem) -> bool:
-    """Whether the latest ``save_data`` has stopped the servers, and saved only their files."""
-    return not isinstance(running, DeployedCluster) or _saved_by.get(running) == "files"
-
-
 async def _save_running(cluster: DeployedCluster) -> Callable[[], object] | None:
     """Save a state without stopping the servers. Return None if their files must be copied."""
     deployment = cluster.deployment

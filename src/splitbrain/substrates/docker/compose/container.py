@@ -72,13 +72,11 @@ class Container:
             self._status = "killed" if self._is_stopping else "exited"
         return NodeState(status=self._status, incarnation=self._incarnation)
 
-    async def create(self, image: str = "") -> None:
-        """Create the container, optionally from a result of ``commit``."""
+    async def create(self) -> None:
         self._status = "new"
         self._is_stopping = False
         self.exists = True
-        config = {**self.config, "Image": image} if image else self.config
-        await self._engine.call("create_container_from_config", config, self._docker_name)
+        await self._engine.call("create_container_from_config", self.config, self._docker_name)
 
     async def restart(self) -> None:
         """Start the container, unless it is running."""
@@ -119,10 +117,10 @@ class Container:
                 raise
         await self.exit_code()
 
-    async def shut_down(self, default_s: int = _SHUTDOWN_S) -> None:
+    async def shut_down(self) -> None:
         """Send the container's stop signal, and kill it if it does not exit in its grace period."""
         self._status = "killed"
-        await self._call("stop", timeout=self.config.get("StopTimeout") or default_s)
+        await self._call("stop", timeout=self.config.get("StopTimeout") or _SHUTDOWN_S)
 
     async def begin_stop(self) -> tuple[str, float]:
         """Send the stop signal. Return its name and the grace period, which ``kill`` must end."""
@@ -210,17 +208,13 @@ class Container:
         return await self.execute(argv, self._health_s("Timeout"))
 
     async def keep_files(self) -> None:
-        """Make the present files the starting point of later containers."""
-        self.config["Image"] = await self.commit()
-
-    async def commit(self) -> str:
-        """Return a new image with the present files.
+        """Make the present files the starting point of later containers.
 
         This outlasts any number of cancellations, because a later image would escape the cleanup.
         """
         committing = asyncio.create_task(self._call("commit"))
         try:
-            return str((await asyncio.shield(committing))["Id"])
+            self.config["Image"] = (await asyncio.shield(committing))["Id"]
         finally:
             while not committing.done():
                 with contextlib.suppress(asyncio.CancelledError):

@@ -21,9 +21,8 @@ from splitbrain.substrates.docker.engine import Engine, labels, object_name
 
 _BINDS: Final = "/live/binds"
 """The volume that holds the copies of all bind mounts, under their original paths."""
+_SAVED: Final = "/saved/contents"
 _TIMEOUT_S: Final = 600.0
-_MIXED: Final = -1
-"""Stands for contents that must be restored completely, whatever their times."""
 _COPY: Final = f"""
 mkdir -p /sources
 needed=$(du -sm /sources | cut -f1)
@@ -37,16 +36,16 @@ for path; do [ -e "$path" ] || [ -L "$path" ] || mkdir -p "$path"; done
 """
 _REMOVAL: Final = f'removal() {{ python3 -ISc {shlex.quote(removal.source())} "$@"; }}'
 _SAVE: Final = f"""{_REMOVAL}
-[ ! -e $saved ] || removal remove $saved
-mkdir $saved
-cp -a --reflink=auto --parents "$@" $saved
+[ ! -e {_SAVED} ] || removal remove {_SAVED}
+mkdir {_SAVED}
+cp -a --reflink=auto --parents "$@" {_SAVED}
 touch /stamp
 """
 _RESTORE: Final = f"""{_REMOVAL}
 for path; do
-    if [ $is_current = 0 ] || [ -n "$(find "$path" -cnewer /stamp -print -quit)" ]; then
+    if [ $is_forced = 1 ] || [ -n "$(find "$path" -cnewer /stamp -print -quit)" ]; then
         [ -L "$path" ] || [ ! -d "$path" ] || removal empty "$path" "$path"
-        cp -aT --reflink=auto "$saved$path" "$path"
+        cp -aT --reflink=auto "{_SAVED}$path" "$path"
     fi
 done
 touch /stamp
@@ -101,8 +100,8 @@ class Volumes:
         self._volumes: dict[str, Mapping[str, str]] = {}
         """Docker's description of the volume at each path in the keeper."""
         self._sources: list[str] = []
-        self._current = 0
-        """The state that was saved or restored last."""
+        self._is_mixed = False
+        """Whether the times of the files no longer show which of them have changed."""
         self.views: list[MountView] = []
         self.endpoints: list[str] = []
 
@@ -187,21 +186,21 @@ class Volumes:
             for path in own
         )
 
-    async def save(self, state: int = 0) -> None:
-        """Save the contents under a number. No container may be using them."""
-        self._current = state
-        await self._run(f"saved=/saved/{state}; {_SAVE}", self._changeable())
+    async def save(self) -> None:
+        """Save the contents. No container may be using them."""
+        self._is_mixed = False
+        await self._run(_SAVE, self._changeable())
 
-    async def restore(self, state: int = 0) -> None:
-        """Restore the volumes that may differ from a saved state."""
-        variables = f"saved=/saved/{state}; is_current={int(state == self._current)}"
-        self._current = state
-        await self._run(f"{variables}; {_RESTORE}", self._changeable())
+    async def restore(self) -> None:
+        """Restore the volumes that may differ from the saved contents."""
+        is_forced = self._is_mixed
+        self._is_mixed = False
+        await self._run(f"is_forced={int(is_forced)}; {_RESTORE}", self._changeable())
 
     async def restore_node(self, node: str) -> None:
-        """Give the volumes of one node their first state. They must not be shared."""
-        self._current = _MIXED
-        await self._run(f"saved=/saved/0; is_current=0; {_RESTORE}", self._changeable(node))
+        """Restore the volumes of one node. They must not be shared."""
+        self._is_mixed = True
+        await self._run(f"is_forced=1; {_RESTORE}", self._changeable(node))
 
     async def check_sources(self, node: str) -> None:
         """Docker follows links on this machine, so a node must not mount one that another has made."""
