@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from splitbrain.sweeps.calls import NO_FAULTS, AttemptSchedule
+from splitbrain.sweeps.searching import confirming
 from splitbrain.sweeps.searching.confirming import LeadExaminer
 from splitbrain.sweeps.suite.messages import Ending, Reaction
 from splitbrain.sweeps.suite.plan import Job, Place, Reach, Target
@@ -89,7 +90,7 @@ def test_a_test_that_is_cut_off_shows_only_a_lost_write(fault, is_write, result,
     [(0, 1, True), (0, 0, False), (0, 127, False), (1, 1, False)],
 )
 def test_a_starter_check_must_pass_without_faults_and_fail_at_its_lead(
-    without_faults, at_lead, is_offered
+    monkeypatch, without_faults, at_lead, is_offered
 ):
     class Derivation:
         schedule = AttemptSchedule(("a fault",))
@@ -97,13 +98,14 @@ def test_a_starter_check_must_pass_without_faults_and_fail_at_its_lead(
         def __init__(self):
             self.situations = {"once": NO_FAULTS}
 
-    def decide(request):
+    def decide(trials, request):
         yield request
         code = without_faults if request.schedule == NO_FAULTS else at_lead
         outcome = SimpleNamespace(outputs={"count": (code, "")})
-        return SimpleNamespace(trace=SimpleNamespace(outcome=outcome))
+        return SimpleNamespace(outcome=outcome)
 
-    trials = SimpleNamespace(decide=decide, findings=SimpleNamespace(failure=None))
+    monkeypatch.setattr(confirming, "decide", decide)
+    trials = SimpleNamespace(findings=SimpleNamespace(failure=None))
     examiner, check = LeadExaminer(trials, None, None), SimpleNamespace(command="count")
     list(examiner._test_checks({Derivation(): check}))
     assert (examiner.starters[Derivation.schedule] is check) is is_offered

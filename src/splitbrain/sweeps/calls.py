@@ -70,6 +70,9 @@ STORAGE_FAULTS: Final = frozenset({"callee-kill", *DISK_FAULTS})
 UNPARSED: Final = {"tls": "TLS", "bytes": "an unknown protocol"}
 """The protocols whose calls are only exchanges of bytes, with their descriptions."""
 
+ActionKind = Literal["act", "race"]
+"""The method of ``Sweep`` with which the test has performed an action."""
+
 _ORDER: Final = re.compile(r"order ([A-Z]+)")
 _DOUBLE: Final = re.compile(r"double action ([1-9]\d{0,5})")
 _BEFORE_ACTION: Final = re.compile(rf"{BEFORE_ACTION}\((\S+)\)#(0|[1-9]\d{{0,5}})")

@@ -40,8 +40,9 @@ from splitbrain.substrates.sandbox import inside
 from splitbrain.substrates.sandbox.paths import is_within
 from splitbrain.sweeps.applications.application import SweptApplication, starting_text
 from splitbrain.sweeps.applications.disks import HasDataDirectories
-from splitbrain.sweeps.attempts.attempt import NextAttempt
 from splitbrain.sweeps.attempts.handle import Sweep
+from splitbrain.sweeps.attempts.request import NextAttempt
+from splitbrain.sweeps.attempts.trace import AttemptTrace
 from splitbrain.sweeps.calls import NO_FAULTS, AttemptSchedule
 from splitbrain.sweeps.observing.random_names import assumption
 from splitbrain.sweeps.parallel.copies import CopyCommand
@@ -63,7 +64,7 @@ from splitbrain.sweeps.searching.time_limit import (
     grace_s,
     position_of,
 )
-from splitbrain.sweeps.searching.trials import UNTRACED_LIMIT, SweepTrials, Tried
+from splitbrain.sweeps.searching.trials import UNTRACED_LIMIT, SweepTrials
 from splitbrain.sweeps.settings import LEADS, SweepSettings
 from splitbrain.sweeps.states.starter import Language
 from splitbrain.sweeps.verdicts.acknowledgments import ignored_error_remarks
@@ -169,7 +170,7 @@ class Sweeper:
         self._steps = self._all_steps()
         self._next: NextAttempt | None = None
         self._job: Job | None = None
-        self._tried: Tried | None = None
+        self._trace: AttemptTrace | None = None
         self._is_batch = False
         self._traced_attempts = 0
         self._reported_growth = 0
@@ -310,8 +311,8 @@ class Sweeper:
             self._jobs.dismiss()
             self._jobs.add_escapes({*self._executor.bypasses, *self._executor.events.outside()})
             self._activity = "cleaning up"
-            if self._tried is not None:
-                self._add_own_attempt(self._tried)
+            if self._trace is not None:
+                self._add_own_attempt(self._trace)
             elif self.directory is not None:
                 remove_directory(self._unnumbered, ignore_errors=True)
             if self._trials.has_escape:
@@ -345,7 +346,7 @@ class Sweeper:
     def advance(self) -> bool:
         """Choose the next attempt for this process, and return False if there is none."""
         self._limit.check()
-        tried = self._complete_attempt()
+        trace = self._complete_attempt()
         while not self._must_end:
             if self._is_batch:
                 self._job = None  # while this process waits for the copies
@@ -354,10 +355,10 @@ class Sweeper:
                     self._next = self._job.request
                     break
                 self._is_batch = False
-                tried = None
+                trace = None
                 continue
             try:
-                step = self._steps.send(tried)
+                step = self._steps.send(trace)
             except StopIteration:
                 return False
             if not isinstance(step, AttemptBatch):
@@ -443,14 +444,14 @@ class Sweeper:
         self._executor.end(error)
         if self._next.purpose == "recording":
             self._meter.note_memory()
-        self._tried = self._executor.store(self._unnumbered)
+        self._trace = self._executor.store(self._unnumbered)
 
     def amend(self, error: BaseException) -> None:
         """Add an exception from the test's teardown to the attempt that has just ended."""
         self._limit.check()
-        self._tried = None  # until its directory has been written again
+        self._trace = None  # until its directory has been written again
         self._executor.amend(error)
-        self._tried = self._executor.store(self._unnumbered)
+        self._trace = self._executor.store(self._unnumbered)
 
     def excuse(self, error: Exception) -> bool:
         """Return whether a copy may have kept the attempt from running. It is then repeated alone.
@@ -459,12 +460,12 @@ class Sweeper:
         """
         self._limit.check()
         if self.is_control:
-            self._tried = None
+            self._trace = None
             self.own_attempts.append(0)
             return True
         if self._job is None or not self._job.is_parallel:
             return False
-        self._tried = None
+        self._trace = None
         self._executor.can_preload = self._trials.may_preload
         self.own_attempts.append(0)
         self._jobs.abandon(self._job, str(error).partition("\n")[0])
@@ -476,20 +477,20 @@ class Sweeper:
         assert self.directory is not None
         return self.directory / "runs" / ".current"
 
-    def _complete_attempt(self) -> Tried | None:
-        tried = self._tried
+    def _complete_attempt(self) -> AttemptTrace | None:
+        trace = self._trace
         bypasses = self._executor.bypasses
         self._executor.stop()
-        self._reset_files(has_passed=tried is not None and tried.result == "passed")
+        self._reset_files(has_passed=trace is not None and trace.result == "passed")
         self._jobs.add_escapes({*bypasses, *self._executor.events.outside()})
         self._turn.close()
         ports = self._executor.events.take_fixed_ports()
-        if tried is not None:
-            self._add_own_attempt(tried)
-            if tried.trace.schedule == NO_FAULTS:
-                self._meter.add(tried.attempt)
+        if trace is not None:
+            self._add_own_attempt(trace)
+            if trace.schedule == NO_FAULTS:
+                self._meter.add(trace.times)
                 self._fixed_ports.append(ports)
-        return tried
+        return trace
 
     def _reset_files(self, *, has_passed: bool) -> None:
         """Stale files count only before any fault, whose exception may keep an unused one open."""
@@ -503,14 +504,14 @@ class Sweeper:
             store = [os.path.realpath(self._store)]
             trials.first_changes = [path for path in restored if not is_within(path, store)]
 
-    def _add_own_attempt(self, tried: Tried) -> None:
-        self._tried = None
+    def _add_own_attempt(self, trace: AttemptTrace) -> None:
+        self._trace = None
         if self._job is not None:
-            self._jobs.give(self._job, tried.trace, self._unnumbered)
+            self._jobs.give(self._job, trace, self._unnumbered)
         else:
             with self._jobs.lock:
-                self._records.add(tried.trace.finished, self._unnumbered, is_parallel=False)
-        self.own_attempts.append(tried.trace.finished.record.number)
+                self._records.add(trace.finished, self._unnumbered, is_parallel=False)
+        self.own_attempts.append(trace.finished.record.number)
 
     def _create_directory(self) -> Path:
         directory = create_sweep_directory(self._store / "sweep", self._store, "runs")

@@ -7,7 +7,7 @@ import itertools
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from splitbrain.checkers.runs.attempts import (
     ACT,
@@ -23,7 +23,6 @@ from splitbrain.env.tasks import end_tasks, start_task
 from splitbrain.history.op import NEMESIS, Op, OpType
 from splitbrain.masking import mask
 from splitbrain.nemesis.triggers.call_points import BEFORE, CallPoint
-from splitbrain.results.sweeps import Purpose
 from splitbrain.substrates.proxy import CONNECT, HeldCall, LinkState
 from splitbrain.sweeps.applications.actions import ActionCommands
 from splitbrain.sweeps.applications.application import (
@@ -42,6 +41,7 @@ from splitbrain.sweeps.attempts.race import Race
 from splitbrain.sweeps.attempts.recovery import Recovery
 from splitbrain.sweeps.attempts.redelivery import Redeliveries
 from splitbrain.sweeps.attempts.repetition import ActionRepetition
+from splitbrain.sweeps.attempts.request import NextAttempt
 from splitbrain.sweeps.attempts.server_faults import ServerFaults
 from splitbrain.sweeps.attempts.startup import AttemptStartup
 from splitbrain.sweeps.calls import (
@@ -50,6 +50,7 @@ from splitbrain.sweeps.calls import (
     FILES,
     SERVER_FAULTS,
     WEBHOOK_REDELIVERY,
+    ActionKind,
     AttemptSchedule,
     FaultStep,
     Observed,
@@ -61,56 +62,9 @@ from splitbrain.sweeps.observing.triggers import Triggers
 from splitbrain.sweeps.observing.views import look_up_catalog
 from splitbrain.sweeps.planning.failed_starts import FailedStart
 from splitbrain.sweeps.settings import PATIENCE, READY_S, SweepSettings
-from splitbrain.sweeps.states.tables import Command
 
 _HUNG_S: Final = 30.0
 _TEXT_MAX: Final = 2000
-
-
-class Study(NamedTuple):
-    """How an attempt without faults learns what the application does by itself.
-
-    Attributes:
-        idle_s: how long it watches the application before the test.
-        pauses_s: how long it waits after each action, before the test can make a call.
-    """
-
-    idle_s: float
-    pauses_s: Sequence[float] = ()
-
-
-class NextAttempt(NamedTuple):
-    """An attempt that the search has chosen.
-
-    Attributes:
-        extended: the services whose startup continues for some seconds after they are ready.
-        is_traced: if false, the tracers are used only until the last fault at a file has struck.
-        commands: examine the final state, for a starter check.
-        choose_fault: gets each request of an action while it is held, until it returns the name of
-            a fault for that call. It takes the place of the schedule's steps.
-        compares: if false, the state is not read.
-    """
-
-    schedule: AttemptSchedule
-    purpose: Purpose
-    study: Study | None = None
-    extended: frozenset[str] = frozenset()
-    is_traced: bool = True
-    commands: Sequence[Command] = ()
-    choose_fault: Callable[[Observed], str] | None = None
-    compares: bool = True
-
-    @property
-    def is_repetition(self) -> bool:
-        """Whether it repeats an attempt that has not passed. It then takes no shortcuts."""
-        return self.purpose in ("retry", "confirmation")
-
-    @property
-    def patience(self) -> int:
-        """How many times ``recovery_s`` a failing check gets. It is expected to fail in a control."""
-        if self.schedule.control:
-            return 0
-        return 1 if self.purpose == "confirmation" else PATIENCE
 
 
 class SweepAttempt:
@@ -141,7 +95,7 @@ class SweepAttempt:
 
     Attributes:
         ops: the history so far.
-        actions: for each call of ``act`` or ``race`` so far, whether it is a race.
+        actions: the test's calls of ``act`` and ``race`` so far.
         has_used_replayed_value: whether the test has used an action's value from another attempt.
         has_repeated_action: whether an action has failed after a restart, and was performed again.
         trailing_calls: in a study, the calls that the application made after the test had ended.
@@ -241,7 +195,7 @@ class SweepAttempt:
             is_enabled=(is_compared and request.compares) or bool(schedule.control),
         )
         self.processes = itertools.count(1)
-        self.actions: list[bool] = []
+        self.actions: list[ActionKind] = []
         self.has_used_replayed_value = False
         self.has_repeated_action = False
         self.trailing_calls: list[Observed] = []

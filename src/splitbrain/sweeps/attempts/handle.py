@@ -129,7 +129,7 @@ class Sweep:
         __tracebackhide__ = True
         _require_functions("act", action)
         attempt = self._attempt
-        attempt.actions.append(False)
+        attempt.actions.append("act")
         if attempt.schedule.control == Control("double", len(attempt.actions)):
             both = self._race([action, action])
             return replace(max(both, key=bool), double=tuple(map(bool, both)))
@@ -153,7 +153,7 @@ class Sweep:
         if not 2 <= len(actions) <= len(string.ascii_uppercase):
             raise RequestError(f"race takes 2 to 26 functions, not {len(actions)}")
         attempt = self._attempt
-        attempt.actions.append(True)
+        attempt.actions.append("race")
         results = self._race(actions)
         _, order, control = attempt.schedule
         if not (any(results) or attempt.faults.struck or order or control):

@@ -1,21 +1,41 @@
-"""What the search needs of a finished attempt. A parallel copy sends this to the sweep."""
+"""What the search needs of a finished attempt, as plain data that a parallel copy can send."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from splitbrain.checkers.runs.attempts import ACT, CHECK, EXITED
 from splitbrain.nemesis.triggers.call_points import Name
 from splitbrain.results.sweeps import AttemptResult
 from splitbrain.sweeps.applications.application import Bypass
 from splitbrain.sweeps.attempts.attempt import SweepAttempt
-from splitbrain.sweeps.calls import AttemptSchedule, Observed, RaceChoice
+from splitbrain.sweeps.calls import ActionKind, AttemptSchedule, Observed, RaceChoice
 from splitbrain.sweeps.planning.findings import Finished
 from splitbrain.sweeps.states.leads import AttemptOutcome
 
 CheckResult = Literal["passed", "failed", "unclear"]
+
+
+class AttemptTimes(NamedTuple):
+    """When the parts of an attempt began and ended, counted from its own beginning.
+
+    Attributes:
+        launched_ns: when the data had been reset, and the first program was launched.
+        ready_ns: when the application was ready for the test.
+        acted_ns: when the first action began, or else ``ended_ns``.
+        ended_ns: when the test ended.
+        checking_ns: how long its checks took together.
+        gaps_s: the time from the end of each action to the next one, or to the end of the test.
+    """
+
+    launched_ns: int = 0
+    ready_ns: int = 0
+    acted_ns: int = 0
+    ended_ns: int = 0
+    checking_ns: int = 0
+    gaps_s: Sequence[float] = ()
 
 
 @dataclass(kw_only=True)
@@ -23,8 +43,10 @@ class AttemptTrace:
     """``SweepAttempt`` and ``AttemptTraffic`` describe most attributes.
 
     Attributes:
-        swept_calls: the calls of the startup if a fault was to strike it, or else those of the test.
-        prelude: the calls between the startup and the first action.
+        trailing_calls: in a study, the calls that the application made after the test had ended.
+        paused_calls: the calls during the pauses of a study.
+        has_tracer: whether a tracer may have affected the attempt.
+        is_inspected: whether the test has a check, or has made a call after its last action.
         passive_calls: the calls that passive services have made by themselves.
         killed: the programs that its faults have killed.
         limits: what its faults have left untested.
@@ -37,17 +59,24 @@ class AttemptTrace:
     """
 
     finished: Finished
-    all_calls: Sequence[Observed]
-    swept_calls: Sequence[Observed]
-    prelude: Sequence[Observed]
-    choices: Sequence[RaceChoice]
-    bypasses: Collection[Bypass]
-    plumbing: int
-    passive_calls: Collection[Name]
-    killed: Collection[str]
-    test_s: float
-    has_swallowed_assertion: bool
-    is_settled: bool
+    times: AttemptTimes = AttemptTimes()  # noqa: RUF009 - immutable
+    actions: Sequence[ActionKind] = ()
+    all_calls: Sequence[Observed] = ()
+    calls: Sequence[Observed] = ()
+    startup_calls: Sequence[Observed] = ()
+    early_calls: Sequence[Observed] = ()
+    trailing_calls: Sequence[Observed] = ()
+    paused_calls: Sequence[Observed] = ()
+    choices: Sequence[RaceChoice] = ()
+    bypasses: Collection[Bypass] = ()
+    plumbing: int = 0
+    passive_calls: Collection[Name] = ()
+    killed: Collection[str] = ()
+    test_s: float = 0.0
+    has_tracer: bool = False
+    has_swallowed_assertion: bool = False
+    is_inspected: bool = True
+    is_settled: bool = True
     outcome: AttemptOutcome | None = None
     check: CheckResult = "passed"
     limits: Collection[str] = ()
@@ -59,16 +88,23 @@ class AttemptTrace:
         errors = (op.error or "" for op in attempt.ops if op.f == ACT)
         return cls(
             finished=finished,
+            times=_times_of(attempt),
+            actions=attempt.actions,
             all_calls=traffic.all_calls,
-            swept_calls=traffic.startup_calls if attempt.schedule.is_startup else traffic.calls,
-            prelude=[call for call in traffic.early_calls if not (call.before or call.after)],
+            calls=traffic.calls,
+            startup_calls=traffic.startup_calls,
+            early_calls=traffic.early_calls,
+            trailing_calls=attempt.trailing_calls,
+            paused_calls=attempt.paused_calls,
             choices=attempt.choices,
             bypasses=attempt.bypasses,
             plumbing=attempt.plumbing,
             passive_calls=attempt.passivity.violations,
             killed=attempt.programs.killed,
             test_s=(attempt.time_ns() - attempt.ready_ns) / 1e9,
+            has_tracer=attempt.has_tracer,
             has_swallowed_assertion=any(error.startswith("AssertionError") for error in errors),
+            is_inspected=bool(traffic.stage or traffic.is_inspected),
             is_settled=attempt.quiet.is_settled,
             outcome=_outcome_of(attempt, finished),
             check=_check_result(attempt),
@@ -87,6 +123,31 @@ class AttemptTrace:
     @property
     def result(self) -> AttemptResult | None:
         return self.finished.record.result
+
+    @property
+    def swept_calls(self) -> Sequence[Observed]:
+        """The calls of the startup if a fault was to strike it, or else those of the test."""
+        return self.startup_calls if self.schedule.is_startup else self.calls
+
+    @property
+    def prelude(self) -> list[Observed]:
+        """The calls between the startup and the first action."""
+        return [call for call in self.early_calls if not (call.before or call.after)]
+
+
+def _times_of(attempt: SweepAttempt) -> AttemptTimes:
+    actions = [op for op in attempt.ops if op.f == ACT]
+    checks = [op for op in attempt.ops if op.f == CHECK]
+    invoked_ns = sum(op.time_ns for op in checks if op.type == "invoke")
+    completed_ns = sum(op.time_ns for op in checks if op.type != "invoke")
+    return AttemptTimes(
+        launched_ns=attempt.launched_ns,
+        ready_ns=attempt.ready_ns,
+        acted_ns=actions[0].time_ns if actions else attempt.ended_ns,
+        ended_ns=attempt.ended_ns,
+        checking_ns=completed_ns - invoked_ns,
+        gaps_s=attempt.gaps_s,
+    )
 
 
 def _outcome_of(attempt: SweepAttempt, finished: Finished) -> AttemptOutcome | None:

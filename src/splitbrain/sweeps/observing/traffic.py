@@ -29,6 +29,7 @@ from splitbrain.sweeps.calls import (
     FILES,
     REDELIVERY,
     UNPARSED,
+    ActionKind,
     AttemptSchedule,
     Observed,
 )
@@ -71,7 +72,7 @@ class Habits:
         writes: the calls of the test that have, or may have, an effect.
         lookup: the SQL servers' catalogs, once the first attempt has looked them up.
         random_names: the signatures whose words have varied between attempts.
-        actions: for each call of ``act`` or ``race`` in the test, whether it is a race.
+        actions: the test's calls of ``act`` and ``race``.
         reads_own_write: whether the actions end with a read by the test, after a write.
         first_ended_s: when the first attempt with each schedule that has no fault or order ended.
         queues: the names that may be those of a broker's queues.
@@ -89,7 +90,7 @@ class Habits:
     writes: list[Observed] = field(default_factory=list)
     lookup: CatalogLookup | None = None
     random_names: RandomNames = NO_RANDOM_NAMES
-    actions: list[bool] = field(default_factory=list)
+    actions: list[ActionKind] = field(default_factory=list)
     reads_own_write: bool = False
     first_ended_s: dict[AttemptSchedule, float] = field(default_factory=dict)
     queues: set[str] = field(default_factory=set)
@@ -97,6 +98,16 @@ class Habits:
     @property
     def catalog(self) -> SqlCatalog:
         return self.lookup.catalog if self.lookup else NO_CATALOG
+
+    @property
+    def has_single_action(self) -> bool:
+        """Whether the test calls ``act`` exactly once, and has no race."""
+        return self.actions == ["act"]
+
+    @property
+    def unraced_actions(self) -> list[int]:
+        """The numbers of the actions that are not races, counted from 1."""
+        return [number for number, kind in enumerate(self.actions, 1) if kind == "act"]
 
 
 class AttemptTraffic:

@@ -186,7 +186,7 @@ class CopySweeper:
         """Report the previous attempt, and wait for the next."""
         if self._assignment is not None:
             stored = self._setup.directory / "runs" / str(self._count)
-            trace = self._executor.store(stored).trace
+            trace = self._executor.store(stored)
             self._executor.stop()
             inside.current().layers.reset()
             remarks = self._executor.remarks()

@@ -8,12 +8,11 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from splitbrain.checkers.runs.attempts import CHECK
 from splitbrain.results.sweeps import DEPTHS
 from splitbrain.results.text import and_list, count, plural
 from splitbrain.results.verdict_layout import Label
 from splitbrain.runner.pool import cpu_usage, free_memory
-from splitbrain.sweeps.attempts.attempt import SweepAttempt
+from splitbrain.sweeps.attempts.trace import AttemptTimes
 from splitbrain.sweeps.calls import (
     CLIENT,
     GRACEFUL_STOP,
@@ -81,24 +80,20 @@ class Meter:
         """Call this while the programs are running."""
         self.used_bytes = max(self.used_bytes, self._free_bytes - free_memory())
 
-    def add(self, attempt: SweepAttempt) -> None:
+    def add(self, times: AttemptTimes) -> None:
         """Measure the time since the previous call. The attempt's programs must have stopped."""
         now_s = time.monotonic()
         busy_s, total_s = cpu_usage()
         seconds = now_s - self._began_s
-        checks = [op for op in attempt.ops if op.f == CHECK]
-        invoked_ns = sum(op.time_ns for op in checks if op.type == "invoke")
-        completed_ns = sum(op.time_ns for op in checks if op.type != "invoke")
-        check_ns = completed_ns - invoked_ns
         if not self.copy_start_s:
             self.copy_start_s = _PROCESS_START_S + seconds
         if not any(self.phases) or seconds < sum(self.phases):
             self.phases = Phases(
-                reset=attempt.launched_ns / 1e9,
-                start=(attempt.ready_ns - attempt.launched_ns) / 1e9,
-                actions=(attempt.ended_ns - attempt.ready_ns - check_ns) / 1e9,
-                checks=check_ns / 1e9,
-                teardown=seconds - attempt.ended_ns / 1e9,
+                reset=times.launched_ns / 1e9,
+                start=(times.ready_ns - times.launched_ns) / 1e9,
+                actions=(times.ended_ns - times.ready_ns - times.checking_ns) / 1e9,
+                checks=times.checking_ns / 1e9,
+                teardown=seconds - times.ended_ns / 1e9,
             )
             busy_before_s, total_before_s = self._usage
             self.cpu_share = (busy_s - busy_before_s) / max(total_s - total_before_s, 1e-3)

@@ -22,7 +22,7 @@ from splitbrain.results.text import plural
 from splitbrain.results.verdict_layout import Label
 from splitbrain.substrates.sandbox import inside
 from splitbrain.sweeps.applications.application import Bypass
-from splitbrain.sweeps.attempts.attempt import NextAttempt
+from splitbrain.sweeps.attempts.request import NextAttempt
 from splitbrain.sweeps.attempts.trace import AttemptTrace
 from splitbrain.sweeps.calls import NO_FAULTS
 from splitbrain.sweeps.parallel.copies import (

@@ -65,33 +65,31 @@ class DeferredCalls:
         if schedule.steps:
             self._shifts[schedule] = max(self._shifts[schedule], _shift(schedule, early))
 
-    def substitutes(
+    def explains_miss(
         self, schedule: AttemptSchedule, early: Sequence[Observed], test: Sequence[Observed]
-    ) -> list[AttemptSchedule] | None:
-        """Return the schedules to try instead of one whose fault missed its call.
-
-        There is one for each call of the same name after the first action. The result is None if
-        an early call does not explain the miss, for example because a call never happened.
-        """
+    ) -> bool:
+        """Whether a fault has missed only because a call came early. No call may be absent."""
         if len(schedule.steps) != 1 or schedule.is_startup or not _shift(schedule, early):
-            return None
-        (step,) = schedule.steps
-        name = step.point.name
-        points = [
-            call.before if step.point.side == BEFORE else call.after
-            for call in test
-            if call.name == name
-        ]
-        has_all_calls = self._most[name] <= _by_name([*early, *test])[name]
-        if name.caller == CLIENT or step.point in points or not has_all_calls:
-            return None
-        return [
-            schedule._replace(steps=(step._replace(point=point),)) for point in points if point
-        ]
+            return False
+        name = schedule.steps[0].point.name
+        if name.caller == CLIENT or schedule in namesakes(schedule, test):
+            return False
+        return self._most[name] <= _by_name([*early, *test])[name]
 
     def has_passed(self, schedule: AttemptSchedule, early: Sequence[Observed]) -> bool:
         """Whether a schedule has already passed with its calls shifted at least as far."""
         return self._shifts[schedule] >= _shift(schedule, early)
+
+
+def namesakes(schedule: AttemptSchedule, test: Sequence[Observed]) -> list[AttemptSchedule]:
+    """Return the schedules that move a single fault to each call with the same name."""
+    (step,) = schedule.steps
+    points = [
+        call.before if step.point.side == BEFORE else call.after
+        for call in test
+        if call.name == step.point.name
+    ]
+    return [schedule._replace(steps=(step._replace(point=point),)) for point in points if point]
 
 
 def _shift(schedule: AttemptSchedule, early: Sequence[Observed]) -> int:

@@ -10,12 +10,13 @@ from collections import Counter, deque
 from typing import Final, NamedTuple
 
 from splitbrain.substrates.proxy.knowledge import RandomNames
-from splitbrain.sweeps.attempts.attempt import NextAttempt
+from splitbrain.sweeps.attempts.request import NextAttempt
 from splitbrain.sweeps.attempts.trace import AttemptTrace
 from splitbrain.sweeps.calls import AttemptSchedule
 from splitbrain.sweeps.planning import decisions
 from splitbrain.sweeps.planning.ledger import CallEntry
 from splitbrain.sweeps.planning.plan import Turn
+from splitbrain.sweeps.searching.deciding import retries
 from splitbrain.sweeps.searching.trials import SweepTrials
 
 _ERRORS_MAX: Final = 3
@@ -92,12 +93,13 @@ class AttemptBatch:
             trials.record_pass(trace, had_error=False)
             trials.finish(schedule, trace)
             return
-        if trials.excuse_deferred(trace):
+        if trials.is_excused(trace):
+            trials.record_deferral(trace)
             trials.finish(schedule, None)
             return
         targets = self._plan.ledger.targets_of(schedule)
         needs_load = bool(targets) and all(entry.is_parallel for entry in targets)
-        tries_max = trials.retries("missed", request)
+        tries_max = retries("missed", request, self._plan.ledger)
         if needs_load:  # it gets no last try alone
             tries_max += 1
         for entry in targets:

@@ -10,10 +10,11 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from splitbrain.sweeps.attempts.attempt import NextAttempt
+from splitbrain.sweeps.attempts.request import NextAttempt
 from splitbrain.sweeps.calls import NO_FAULTS, AttemptSchedule
 from splitbrain.sweeps.remarks import Reason
 from splitbrain.sweeps.searching.controls import ControlAttempts
+from splitbrain.sweeps.searching.deciding import decide
 from splitbrain.sweeps.searching.trials import Attempts, SweepTrials
 from splitbrain.sweeps.settings import DOUBLE, LEADS
 from splitbrain.sweeps.states.derivation import Derivation, NoStarterCheck
@@ -181,7 +182,7 @@ class LeadExaminer:
 
     def _derivations(self, leads: Iterable[ExaminedLead]) -> list[Derivation]:
         """Prepare the checks of the most harmful leads. All partial effects count as one lead."""
-        if self._trials.only is not None or self._trials.habits.actions != [False]:
+        if self._trials.only is not None or not self._trials.habits.has_single_action:
             return []
         kinds: dict[object, Deviation] = {}
         for lead in filter(self._needs_check, leads):
@@ -198,7 +199,7 @@ class LeadExaminer:
     def _derive_checks(self, leads: Sequence[ExaminedLead]) -> Attempts[None]:
         derivations = self._derivations(leads)
         for lead in leads[:1]:
-            if self._trials.habits.actions != [False]:
+            if not self._trials.habits.has_single_action:
                 self.starters[lead.schedule] = "the test has several actions"
             elif not self._needs_check(lead):
                 self.starters[lead.schedule] = "a leftover gets one only with fail_on"
@@ -254,10 +255,10 @@ class LeadExaminer:
         request = NextAttempt(schedule, "retry", is_traced=False, commands=commands)
         if schedule == NO_FAULTS:
             request = NextAttempt(schedule, "recording", commands=commands)
-        tried = yield from trials.decide(request)
+        passed = yield from decide(trials, request)
         if trials.findings.failure:
             raise _Failed
-        return tried.trace.outcome if tried else None
+        return passed.outcome if passed else None
 
 
 def _commands_of(derivations: Iterable[Derivation]) -> list[Command]:

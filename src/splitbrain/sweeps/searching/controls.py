@@ -12,7 +12,7 @@ from typing import Final
 from splitbrain.results.sweeps import ControlRecord, ControlResult
 from splitbrain.results.text import plural
 from splitbrain.results.verdict_layout import Label
-from splitbrain.sweeps.attempts.attempt import NextAttempt
+from splitbrain.sweeps.attempts.request import NextAttempt
 from splitbrain.sweeps.attempts.trace import AttemptTrace
 from splitbrain.sweeps.calls import (
     CLIENT,
@@ -121,9 +121,7 @@ class ControlAttempts:
 
     def race_actions(self) -> Attempts[None]:
         """Perform each action twice in a row, and then let the second one interrupt the first."""
-        for action, is_race in enumerate(self._trials.habits.actions, 1):
-            if is_race:
-                continue
+        for action in self._trials.habits.unraced_actions:
             control = Control("double", action)
             serial = yield from self.perform_in_a_row(control)
             orders = _orders(serial.choices) if serial else []
@@ -160,11 +158,10 @@ class ControlAttempts:
         """Return None if the attempt could not run."""
         if not self._trials.has_time:
             raise SweepOutOfTime
-        tried = yield NextAttempt(schedule, "sweep", commands=commands)
-        if tried is None:
-            return None
-        self._trials.keep_outcome(tried.trace)
-        return tried.trace
+        trace = yield NextAttempt(schedule, "sweep", commands=commands)
+        if trace is not None:
+            self._trials.keep_outcome(trace)
+        return trace
 
 
 def _endings(trace: AttemptTrace | None) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -24,11 +24,12 @@ from splitbrain.sweeps.applications.actions import ActionCommands
 from splitbrain.sweeps.applications.application import Bypass, SweptApplication
 from splitbrain.sweeps.applications.bypasses import SandboxEvents
 from splitbrain.sweeps.applications.disks import ProgramDisks
-from splitbrain.sweeps.attempts.attempt import NextAttempt, SweepAttempt
+from splitbrain.sweeps.attempts.attempt import SweepAttempt
 from splitbrain.sweeps.attempts.deadline import ControlDeadline, ControlOverdue
 from splitbrain.sweeps.attempts.handle import Outcomes, Sweep, failure_of
 from splitbrain.sweeps.attempts.ignored_errors import ignored_error
 from splitbrain.sweeps.attempts.loop import BackgroundLoop
+from splitbrain.sweeps.attempts.request import NextAttempt
 from splitbrain.sweeps.attempts.storage import log_sizes, store_attempt
 from splitbrain.sweeps.attempts.trace import AttemptTrace
 from splitbrain.sweeps.calls import NO_FAULTS, AttemptSchedule, FaultStep, Observed
@@ -36,8 +37,8 @@ from splitbrain.sweeps.observing.traffic import Habits
 from splitbrain.sweeps.planning.findings import Finished
 from splitbrain.sweeps.remarks import Remark
 from splitbrain.sweeps.searching.time_limit import AttemptWork
-from splitbrain.sweeps.searching.trials import Tried
 from splitbrain.sweeps.settings import PATIENCE, SweepSettings
+from splitbrain.sweeps.states.changes import StateChange
 
 _SLOWDOWN: Final = 3
 """How many times as long as a recording a control attempt may take, besides its waits."""
@@ -110,6 +111,16 @@ class Executor:
     def struck(self) -> list[FaultStep]:
         """The faults of the current attempt so far."""
         return self._current.attempt.faults.struck if self._current else []
+
+    @property
+    def calls(self) -> Sequence[Observed]:
+        """The calls that the current attempt's actions have caused, until ``stop``."""
+        return self._current.attempt.traffic.calls if self._current else ()
+
+    @property
+    def change(self) -> StateChange | None:
+        """What the current attempt has done to the state, from ``end`` until ``stop``."""
+        return self._current.attempt.observer.change if self._current else None
 
     def describe_wait(self) -> str:
         """Describe what the current attempt is doing, or return "". Any thread may call this."""
@@ -210,7 +221,7 @@ class Executor:
         assert self._current is not None
         self._current.sweep._record_failure(error)
 
-    def store(self, directory: Path) -> Tried:
+    def store(self, directory: Path) -> AttemptTrace:
         """Check the attempt that has ended, and write its run directory, perhaps again.
 
         The record in the result has neither a number nor faults yet.
@@ -242,7 +253,7 @@ class Executor:
         finished.failed_start = attempt.failed_start
         finished.has_repeated_action = attempt.has_repeated_action
         finished.ignored_error = ignored_error(attempt.ops, attempt.traffic.all_calls)
-        return Tried(attempt, AttemptTrace.of(attempt, finished))
+        return AttemptTrace.of(attempt, finished)
 
     def stop(self) -> None:
         """Kill the programs of the previous attempt, if there was one."""

@@ -19,10 +19,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from splitbrain.checkers.runs.attempts import ACT
 from splitbrain.nemesis.triggers.call_points import Name
 from splitbrain.results.verdict_layout import Label
-from splitbrain.sweeps.attempts.attempt import NextAttempt, Study, SweepAttempt
+from splitbrain.sweeps.attempts.request import NextAttempt, Study
+from splitbrain.sweeps.attempts.trace import AttemptTrace
 from splitbrain.sweeps.calls import (
     CLIENT,
     NO_FAULTS,
@@ -35,8 +35,9 @@ from splitbrain.sweeps.planning import decisions, gaps, timers
 from splitbrain.sweeps.planning.leaks import FirstCalls
 from splitbrain.sweeps.planning.storing import storing_programs
 from splitbrain.sweeps.remarks import COUNTED, Reason, Remark
+from splitbrain.sweeps.searching.deciding import decide
 from splitbrain.sweeps.searching.servers import plan_server_faults
-from splitbrain.sweeps.searching.trials import Attempts, SweepTrials, Tried
+from splitbrain.sweeps.searching.trials import Attempts, SweepTrials
 
 _IDLE_S: Final = 2.2
 """How long the first attempt watches the application before the test."""
@@ -89,22 +90,16 @@ class HabitRecorder:
             trials.disowns_attempts = True
         return (yield from self._watch(self._record_all()))
 
-    def _decide(self, request: NextAttempt) -> Attempts[Tried | None]:
-        tried = yield from self._trials.decide(request)
-        if self._trials.is_traced and self._trials.tracer_failures:
-            raise _TracerError(self._trials.tracer_failures.pop().record.text)
-        return tried
-
     def _watch(self, attempts: Attempts[bool]) -> Attempts[bool]:
         """Pass attempts through, and end them if they refute a passive service."""
         request = next(attempts)
         while True:
-            tried = yield request
-            if violations := tried.attempt.passivity.violations:
+            trace = yield request
+            if violations := trace.passive_calls:
                 self._findings.obstacle = passivity.violation_gap(violations)
                 return False
             try:
-                request = attempts.send(tried)
+                request = attempts.send(trace)
             except StopIteration as end:
                 return bool(end.value)
 
@@ -123,14 +118,14 @@ class HabitRecorder:
         if self._trials.learn_random_names():
             raise _RandomNamesError
 
-    def _rename(self, first: SweepAttempt) -> None:
+    def _rename(self, first: AttemptTrace) -> None:
         """The first attempt is not repeated, because only it can show that state has leaked."""
         names = self._habits.random_names
-        for call in rename(first.traffic.all_calls, names):
+        for call in rename(first.all_calls, names):
             if call.is_idle:
                 self._habits.idle.learn(call)
 
-    def _record_others(self, first: SweepAttempt) -> Attempts[bool]:
+    def _record_others(self, first: AttemptTrace) -> Attempts[bool]:
         if self._needs_control(first) and not (yield from self._make_control(first)):
             return False
         if self._trailing_writes(first):
@@ -138,7 +133,7 @@ class HabitRecorder:
             advice = "check the result with sweep.eventually"
             self._findings.obstacle = Reason("unchecked", text, advice)
             return False
-        recordings = list[SweepAttempt]()
+        recordings = list[AttemptTrace]()
         is_single = self._trials.only is not None
         while not is_single and _needs_another(recordings):
             recording = yield from self._record()
@@ -146,14 +141,14 @@ class HabitRecorder:
                 return False
             recordings.append(recording)
         self._check_names()
-        self._mark_idle(first.traffic.all_calls)
+        self._mark_idle(first.all_calls)
         late_writes = yield from self._find_late_writes(first, recordings)
         self._make_plan(first, recordings, late_writes)
         self._check_exclusions(first, recordings)
         return True
 
     def _check_exclusions(
-        self, first: SweepAttempt, recordings: Sequence[SweepAttempt]
+        self, first: AttemptTrace, recordings: Sequence[AttemptTrace]
     ) -> None:
         """A write that only some recordings have may be a slow heartbeat."""
         if not recordings:
@@ -161,12 +156,12 @@ class HabitRecorder:
         protected = self._application.protected
         writes = set.intersection(*map(_caused_writes, recordings))
         unprotected = sorted(name for name in writes if name.caller not in protected)
-        idle = [call.name for call in first.traffic.all_calls if call.is_idle]
+        idle = [call.name for call in first.all_calls if call.is_idle]
         for pattern, hidden in self._habits.exclusions.hidden_writes(unprotected, idle):
             self._findings.remarks += gaps.hidden_write_remarks(pattern, hidden)
 
     def _find_late_writes(
-        self, first: SweepAttempt, recordings: Sequence[SweepAttempt]
+        self, first: AttemptTrace, recordings: Sequence[AttemptTrace]
     ) -> Attempts[list[Observed]]:
         """Return the writes that programs make by themselves, just after they are ready.
 
@@ -175,25 +170,25 @@ class HabitRecorder:
         settings, idle = self._settings, self._habits.idle
         if not (recordings and settings.startup and settings.depth == "full"):
             return []
-        usual = {call.point for start in recordings for call in start.traffic.startup_calls}
-        suspects = timers.late_writes(first.traffic.early_calls, usual, idle)
+        usual = {call.point for start in recordings for call in start.startup_calls}
+        suspects = timers.late_writes(first.early_calls, usual, idle)
         services = (
             frozenset(call.name.caller for call in suspects) - self._application.protected
         )
         if not (services and settings.faults):
             return []
         request = NextAttempt(NO_FAULTS, "recording", extended=services)
-        tried = yield from self._trials.make(request)
-        if tried.result != "passed":
+        trace = yield from self._trials.make(request)
+        if trace.result != "passed":
             text = (
                 "the writes just after the startup, because waiting for them made the test fail"
             )
             self._findings.remarks.append(Remark(Label.UNTESTED, text))
             return []
-        writes = timers.late_writes(tried.attempt.traffic.startup_calls, usual, idle)
+        writes = timers.late_writes(trace.startup_calls, usual, idle)
         return [replace(call, is_idle=False, is_poll=False) for call in writes]
 
-    def _record_first(self) -> Attempts[SweepAttempt | None]:
+    def _record_first(self) -> Attempts[AttemptTrace | None]:
         """Make the first attempt, and return it if the test can be swept."""
         first = yield from self._record(Study(_IDLE_S))
         if first is None or not self._has_calls(first):
@@ -207,22 +202,26 @@ class HabitRecorder:
 
     def look_for_timers(self) -> Attempts[None]:
         """Make a last control attempt, which shows whether a timer causes a call without the test."""
-        tried = yield from self._trials.decide(
-            NextAttempt(NO_FAULTS, "recording", self._control())
+        trace = yield from decide(
+            self._trials, NextAttempt(NO_FAULTS, "recording", self._control())
         )
-        if tried is not None:
-            self._trials.plan.account(NO_FAULTS, _tested_calls(tried.attempt))
+        if trace is not None:
+            self._trials.plan.account(NO_FAULTS, _tested_calls(trace))
 
-    def _record(self, study: Study | None = None) -> Attempts[SweepAttempt | None]:
-        tried = yield from self._decide(NextAttempt(NO_FAULTS, "recording", study))
-        return None if tried is None else tried.attempt
+    def _record(self, study: Study | None = None) -> Attempts[AttemptTrace | None]:
+        """Make an attempt without faults, and return it if it has passed."""
+        trials = self._trials
+        passed = yield from decide(trials, NextAttempt(NO_FAULTS, "recording", study))
+        if trials.is_traced and trials.tracer_failures:
+            raise _TracerError(trials.tracer_failures.pop().record.text)
+        return passed
 
-    def _has_calls(self, first: SweepAttempt) -> bool:
+    def _has_calls(self, first: AttemptTrace) -> bool:
         """Return whether a test that passes without faults can be swept, or else record why not."""
-        if not first.traffic.is_armed:
+        if not first.actions:
             text = "the test has no action"
             advice = "perform an action with sweep.act or sweep.race"
-        elif all(call.is_idle for call in first.traffic.calls):
+        elif all(call.is_idle for call in first.calls):
             text = "the test's actions caused no call through the proxy"
             advice = "connect to the services at the URLs that the sweep provides"
             if not self._application.services:
@@ -236,7 +235,7 @@ class HabitRecorder:
         self._findings.gaps += self._trials.bypasses.gaps()
         return False
 
-    def _needs_control(self, first: SweepAttempt) -> bool:
+    def _needs_control(self, first: AttemptTrace) -> bool:
         return bool(
             self._habits.idle.writing
             or self._habits.catalog.writing_views  # a poll may query one
@@ -244,7 +243,7 @@ class HabitRecorder:
             or self._observed_writes(first)
         )
 
-    def _trailing_writes(self, first: SweepAttempt) -> list[Observed]:
+    def _trailing_writes(self, first: AttemptTrace) -> list[Observed]:
         """Return the writes after the end of the test, whose result it cannot have checked."""
         writes = []
         for call in first.trailing_calls:
@@ -255,11 +254,11 @@ class HabitRecorder:
                 writes.append(call)
         return writes
 
-    def _observed_writes(self, attempt: SweepAttempt) -> list[Observed]:
+    def _observed_writes(self, attempt: AttemptTrace) -> list[Observed]:
         """Return the possible writes after an action that have been attributed to a check."""
-        acted_ns = _acted_ns(attempt)
+        acted_ns = attempt.times.acted_ns
         writes = []
-        for call in attempt.traffic.all_calls:
+        for call in attempt.all_calls:
             if call.is_excluded or call.name.caller in self._application.protected:
                 continue
             is_during_check = call.is_observer and call.sent_ns > acted_ns
@@ -274,14 +273,14 @@ class HabitRecorder:
         idle_s = min(self._trials.longest_s, _IDLE_S + limit_s) + _MARGIN_S
         return Study(idle_s, [min(pause_s, limit_s) + _MARGIN_S for pause_s in pauses_s])
 
-    def _make_control(self, first: SweepAttempt) -> Attempts[bool]:
+    def _make_control(self, first: AttemptTrace) -> Attempts[bool]:
         """Show which calls do not depend on the test's actions, or on its checks."""
         observed = self._observed_writes(first)
         if observed:
-            request = NextAttempt(NO_FAULTS, "recording", self._control(first.gaps_s))
-            tried = yield from self._trials.make(request)
-            self._learn_unprompted(first, tried.attempt, observed)
-            if tried.result == "passed":
+            request = NextAttempt(NO_FAULTS, "recording", self._control(first.times.gaps_s))
+            trace = yield from self._trials.make(request)
+            self._learn_unprompted(first, trace, observed)
+            if trace.result == "passed":
                 return True
             text = (
                 "checks cause the calls that accompany them; the test fails if they are delayed"
@@ -291,23 +290,23 @@ class HabitRecorder:
         return control is not None
 
     def _learn_unprompted(
-        self, first: SweepAttempt, control: SweepAttempt, observed: Sequence[Observed]
+        self, first: AttemptTrace, control: AttemptTrace, observed: Sequence[Observed]
     ) -> None:
         """Find the calls that have accompanied a check, but also occur if the check is delayed."""
-        usual = Counter(call.fingerprint for call in first.traffic.calls)
-        delayed = Counter(call.fingerprint for call in control.traffic.calls)
+        usual = Counter(call.fingerprint for call in first.calls)
+        delayed = Counter(call.fingerprint for call in control.calls)
         additional = delayed - usual
         self._habits.unprompted = {call.fingerprint for call in observed} & additional.keys()
         before_action = [
-            call for call in control.traffic.all_calls if call.sent_ns < _acted_ns(control)
+            call for call in control.all_calls if call.sent_ns < control.times.acted_ns
         ]
         if writes := gaps.background_writes(control.paused_calls, before_action):
             self._findings.gaps.append(gaps.background_gap(writes))
 
     def _make_plan(
         self,
-        first: SweepAttempt,
-        recordings: Sequence[SweepAttempt],
+        first: AttemptTrace,
+        recordings: Sequence[AttemptTrace],
         late_writes: Sequence[Observed],
     ) -> None:
         application, plan, findings = self._application, self._trials.plan, self._findings
@@ -317,49 +316,44 @@ class HabitRecorder:
             if set(nodes).isdisjoint(application.programs)
         )
         last = recordings[-1] if recordings else first
-        self._habits.writes = [call for call in last.traffic.calls if _is_expected_write(call)]
-        findings.is_inspected = bool(last.traffic.stage or last.traffic.is_inspected)
-        self._habits.actions = last.actions
-        own_writes = [call.writes for call in last.traffic.calls if call.node == CLIENT]
+        self._habits.writes = [call for call in last.calls if _is_expected_write(call)]
+        findings.is_inspected = last.is_inspected
+        self._habits.actions = list(last.actions)
+        own_writes = [call.writes for call in last.calls if call.node == CLIENT]
         self._habits.reads_own_write = any(own_writes) and not own_writes[-1]
-        findings.has_race = any(last.actions)
-        seen = [call for attempt in (first, *recordings) for call in attempt.traffic.all_calls]
+        findings.has_race = "race" in last.actions
+        seen = [call for attempt in (first, *recordings) for call in attempt.all_calls]
         storing = storing_programs(seen, application.given_data)
         plan.storing = storing - application.protected - self._trials.unkillable
         self._habits.storing = plan.storing
         plan_server_faults(self._trials, last, seen)
-        plan.add_recordings([attempt.traffic.calls for attempt in recordings or [first]])
-        plan.add_startups([attempt.traffic.startup_calls for attempt in (first, *recordings)])
+        plan.add_recordings([attempt.calls for attempt in recordings or [first]])
+        plan.add_startups([attempt.startup_calls for attempt in (first, *recordings)])
         plan.add_late_writes(late_writes)
         plan.add_orders("", last.choices)
         for recording in recordings:
-            plan.account(NO_FAULTS, recording.traffic.all_calls)
+            plan.account(NO_FAULTS, recording.all_calls)
         if recordings and self._trials.first_calls is not None:
             plan.add_first_calls(self._trials.first_calls.surplus())
-        unswept = [(call, plan.scope_reason(call)) for call in first.traffic.all_calls]
+        unswept = [(call, plan.scope_reason(call)) for call in first.all_calls]
         unswept += [(call, decisions.after_test(call)) for call in first.trailing_calls]
         plan.ledger.tally((call, reason) for call, reason in unswept if reason)
 
 
-def _acted_ns(attempt: SweepAttempt) -> int:
-    """Return when the first action began."""
-    return min((op.time_ns for op in attempt.ops if op.f == ACT), default=attempt.ended_ns)
-
-
-def _caused_writes(attempt: SweepAttempt) -> set[Name]:
+def _caused_writes(attempt: AttemptTrace) -> set[Name]:
     """Return the writes that the actions have caused, including the excluded ones."""
-    acted_ns = _acted_ns(attempt)
+    acted_ns = attempt.times.acted_ns
     return {
         call.name
-        for call in attempt.traffic.all_calls
+        for call in attempt.all_calls
         if call.sent_ns > acted_ns
         and call.has_effect
         and not (call.is_observer or call.is_notice)
     }
 
 
-def _tested_calls(attempt: SweepAttempt) -> list[Observed]:
-    return [call for call in attempt.traffic.all_calls if call.sent_ns <= attempt.ended_ns]
+def _tested_calls(attempt: AttemptTrace) -> list[Observed]:
+    return [call for call in attempt.all_calls if call.sent_ns <= attempt.times.ended_ns]
 
 
 def _is_expected_write(call: Observed) -> bool:
@@ -368,14 +362,14 @@ def _is_expected_write(call: Observed) -> bool:
     return call.has_effect or (is_done and call.protocol in ("http", "grpc"))
 
 
-def _needs_another(recordings: Sequence[SweepAttempt]) -> bool:
+def _needs_another(recordings: Sequence[AttemptTrace]) -> bool:
     """Two recordings suffice if they agree. Otherwise, a third shows which calls are usual."""
     return len(recordings) < 2 or (len(recordings) == 2 and _differ(recordings))
 
 
-def _differ(recordings: Sequence[SweepAttempt]) -> bool:
+def _differ(recordings: Sequence[AttemptTrace]) -> bool:
     points = {
-        frozenset(call.point for call in attempt.traffic.calls if not call.is_idle)
+        frozenset(call.point for call in attempt.calls if not call.is_idle)
         for attempt in recordings
     }
     return len(points) > 1

@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 from splitbrain.checkers.runs.attempts import NO_EFFECT
 from splitbrain.results.text import plural
 from splitbrain.results.verdict_layout import Label
-from splitbrain.sweeps.attempts.attempt import NextAttempt
+from splitbrain.sweeps.attempts.request import NextAttempt
 from splitbrain.sweeps.calls import CLIENT, AttemptSchedule, Observed
 from splitbrain.sweeps.planning import gaps
 from splitbrain.sweeps.planning.findings import Finished
@@ -26,6 +26,7 @@ from splitbrain.sweeps.remarks import Reason, Remark
 from splitbrain.sweeps.searching.batch import AttemptBatch, SuspectSchedule
 from splitbrain.sweeps.searching.confirming import LeadExaminer
 from splitbrain.sweeps.searching.controls import ControlAttempts
+from splitbrain.sweeps.searching.deciding import decide, reexamine
 from splitbrain.sweeps.searching.recording import HabitRecorder
 from splitbrain.sweeps.searching.time_limit import grace_s
 from splitbrain.sweeps.searching.trials import Attempts, SweepOutOfTime, SweepTrials
@@ -39,7 +40,7 @@ _NO_APPLICABLE_FAULT: Final = Reason(
 )
 _T = TypeVar("_T")
 Steps = Generator[NextAttempt | AttemptBatch, Any, _T]
-"""Receives a ``Tried`` for an attempt, which must run alone, and None once a batch has ended."""
+"""Receives the trace of an attempt, which must run alone, and None once a batch has ended."""
 
 
 class SweepSearch:
@@ -105,7 +106,7 @@ class SweepSearch:
         trials, findings = self._trials, self._findings
         if schedule.control:
             number = schedule.control.action
-            if self._habits.actions[number - 1 : number] != [False]:
+            if number not in self._habits.unraced_actions:
                 findings.obstacle = Reason(
                     NO_EFFECT,
                     f"the test has no action {number} outside a race",
@@ -116,7 +117,7 @@ class SweepSearch:
             yield from self._controls.perform_in_a_row(schedule.control)
             yield from self._controls.make(schedule)
         else:
-            yield from trials.decide(NextAttempt(schedule, "sweep"))
+            yield from decide(trials, NextAttempt(schedule, "sweep"))
         findings.doubts += [(NO_EFFECT, miss) for miss in trials.misses]
 
     def _test_check(self) -> Attempts[None]:
@@ -150,8 +151,8 @@ class SweepSearch:
                 raise SweepOutOfTime
             if not is_parallel():
                 schedule = trials.take()
-                tried = yield from trials.decide(NextAttempt(schedule, "sweep"))
-                trials.finish(schedule, tried.trace if tried else None)
+                passed = yield from decide(trials, NextAttempt(schedule, "sweep"))
+                trials.finish(schedule, passed)
                 continue
             batch = AttemptBatch(trials)
             yield batch
@@ -164,14 +165,14 @@ class SweepSearch:
         trials, trace = self._trials, suspect.trace
         request = NextAttempt(suspect.schedule, "retry")
         if trace is not None and suspect.result == "failed":
-            tried = yield from trials.reexamine(request, trace.finished)
+            passed = yield from reexamine(trials, request, trace.finished)
         else:
             misses = suspect.tries if suspect.result == "missed" else 0
-            tried = yield from trials.decide(request, earlier_misses=misses)
-        trials.finish(suspect.schedule, tried.trace if tried else None)
-        if tried is None or trace is None or suspect.result == "missed":
+            passed = yield from decide(trials, request, earlier_misses=misses)
+        trials.finish(suspect.schedule, passed)
+        if passed is None or trace is None or suspect.result == "missed":
             return
-        if trace.result != "passed" or not tried.trace.passive_calls:
+        if trace.result != "passed" or not passed.passive_calls:
             self._findings.passed_alone.append(trace.finished.record)
 
     def _leaked_writes(self) -> list[Observed]:

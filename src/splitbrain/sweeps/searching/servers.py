@@ -7,7 +7,7 @@ from typing import Final
 
 from splitbrain.errors import RequestError
 from splitbrain.sweeps.applications.application import SweptApplication
-from splitbrain.sweeps.attempts.attempt import SweepAttempt
+from splitbrain.sweeps.attempts.trace import AttemptTrace
 from splitbrain.sweeps.calls import (
     CLIENT,
     DATA_LOSS,
@@ -29,7 +29,7 @@ _UNSUITABLE: Final = "it has several nodes, or may not keep its data"
 
 
 def plan_server_faults(
-    trials: SweepTrials, last: SweepAttempt, seen: Sequence[Observed]
+    trials: SweepTrials, last: AttemptTrace, seen: Sequence[Observed]
 ) -> None:
     """``last`` is the latest recording, and ``seen`` has the calls of all."""
     application, targets, spared = (
@@ -37,12 +37,12 @@ def plan_server_faults(
         trials.plan.targets,
         trials.findings.spared,
     )
-    trials.habits.listeners = _listeners(last.traffic.all_calls)
+    trials.habits.listeners = _listeners(last.all_calls)
     if trials.only is not None:
         _require_targets(trials.only, application)
-    callees = {call.name.callee for call in last.traffic.calls if not call.is_file}
+    callees = {call.name.callee for call in last.calls if not call.is_file}
     servers = callees.intersection(trials.unkillable) - application.protected
-    watched = _watched_by_test(seen) | _unparsed_preparations(last.traffic.early_calls)
+    watched = _watched_by_test(seen) | _unparsed_preparations(last.early_calls)
     for name in sorted(servers):
         faults = _faults_of(application, name)
         if name in watched:
@@ -56,18 +56,18 @@ def plan_server_faults(
         application.replicas[name].primary
         for name in servers.intersection(application.replicas)
     }
-    preparations = (call for call in last.traffic.early_calls if call.is_observer)
+    preparations = (call for call in last.early_calls if call.is_observer)
     prepared = {call.name.callee for call in preparations if call.is_possible_write}
     steps = _steps_between_actions(targets.servers, len(last.actions), prepared)
     trials.plan.add_steps(step for step in steps if not _is_pointless(step, last))
 
 
-def _is_pointless(step: FaultStep, recording: SweepAttempt) -> bool:
+def _is_pointless(step: FaultStep, recording: AttemptTrace) -> bool:
     """Whether a restart would precede the first use of a server that only the test calls."""
-    traffic, server = recording.traffic, step.point.name.callee
+    server = step.point.name.callee
     earlier_calls = [
-        *traffic.early_calls,
-        *(call for call in traffic.calls if call.node != CLIENT),
+        *recording.early_calls,
+        *(call for call in recording.calls if call.node != CLIENT),
     ]
     is_used = any(call.name.callee == server for call in earlier_calls)
     return step == FaultStep(SERVER_RESTART, ActionPoint.of(server, 1)) and not is_used

@@ -13,7 +13,7 @@ from splitbrain.substrates.addresses import split_address
 from splitbrain.substrates.sandbox import inside
 from splitbrain.substrates.tools.procfs import LABEL
 from splitbrain.sweeps.applications.application import Bypass
-from splitbrain.sweeps.attempts.attempt import NextAttempt
+from splitbrain.sweeps.attempts.request import NextAttempt
 from splitbrain.sweeps.calls import NO_FAULTS, Observed
 from splitbrain.sweeps.observing.exclusions import Exclusions
 from splitbrain.sweeps.observing.traffic import Habits
@@ -232,10 +232,9 @@ class SuiteRunner:
         else:
             self._is_idle = isinstance(message, Ending)
         self._executor.end(None)
-        attempt = sweep._attempt
-        trial.calls = [(call, None) for call in attempt.traffic.calls]
-        trial.struck = next((call for call in attempt.traffic.calls if call.fault), None)
-        trial.change = attempt.observer.change
+        trial.calls = [(call, None) for call in self._executor.calls]
+        trial.struck = next((call for call in self._executor.calls if call.fault), None)
+        trial.change = self._executor.change
         self.has_faults |= trial.struck is not None
         if isinstance(message, Ending):
             trial.ending = message
