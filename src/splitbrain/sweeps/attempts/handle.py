@@ -177,9 +177,10 @@ class Sweep:
             letter: threading.Thread(target=perform, args=(letter, action), daemon=True)
             for letter, action in zip(string.ascii_uppercase, actions, strict=False)
         }
-        race = attempt.new_race({letter: thread.start for letter, thread in threads.items()})
+        starters = {letter: thread.start for letter, thread in threads.items()}
+        race = attempt.router.new_race(starters, len(attempt.actions))
         self._loop.run(attempt.begin_action())
-        self._loop.run(attempt.run_race(race))
+        self._loop.run(attempt.router.run_race(race))
         self._loop.run(attempt.end_action())
         return [outcomes[letter] for letter in threads]
 
@@ -222,7 +223,7 @@ class Sweep:
 
     def _perform(self, action: Callable[[], Any], actor: str) -> Outcome:
         __tracebackhide__ = True
-        process = next(self._attempt.processes)
+        process = next(self._attempt.history.processes)
         value = {"name": _name_of(action, "the action")}
         if actor:
             value["actor"] = actor
@@ -266,15 +267,14 @@ class Sweep:
         self._attempt.has_used_replayed_value = True
 
     def _record(self, process: int, kind: OpType, f: str, value: Any, error: str = "") -> None:
-        self._loop.call_soon(self._attempt.record, process, kind, f, value, error)
+        self._loop.call_soon(self._attempt.history.record, process, kind, f, value, error)
 
     def _record_failure(self, error: BaseException) -> None:
         """Record an exception from outside the test's body, and wait until it is in the history."""
         kind, text = failure_of(error)
 
         async def record() -> None:
-            self._attempt.record(0, "invoke", CHECK, {"name": "the teardown"})
-            self._attempt.record(0, kind, CHECK, {"name": "the teardown"}, text)
+            self._attempt.history.record_failure("the teardown", kind, text)
 
         if error is not self._reported:
             self._loop.run(record())

@@ -11,11 +11,15 @@ import asyncio
 import re
 import time
 from collections.abc import Sequence
+from collections.abc import Set as AbstractSet
 from typing import Final, Literal
 
+from splitbrain.checkers.runs.attempts import EXITED, UNHEALTHY
 from splitbrain.checkers.runs.node_crash import last_relevant_line
+from splitbrain.masking import mask
 from splitbrain.sweeps.applications.application import SweptApplication
 from splitbrain.sweeps.attempts.faults import AttemptFaults
+from splitbrain.sweeps.attempts.history import AttemptHistory
 from splitbrain.sweeps.attempts.programs import (
     EXCUSED_EXITS,
     GAP_S,
@@ -53,7 +57,35 @@ class Recovery:
         self._recovery_s = recovery_s
         self._is_confirmation = is_confirmation
 
-    async def failed_starts(self) -> list[FailedStart]:
+    async def examine(
+        self, history: AttemptHistory, abandoned: AbstractSet[str], *, is_control: bool
+    ) -> FailedStart | None:
+        """Record the programs that are down, or that were not ready when the test ended.
+
+        Return the first one that a fault has left unable to start.
+
+        Args:
+            abandoned: the programs for which the startup has stopped waiting.
+        """
+        programs = self._programs
+        programs.supervise()
+        await asyncio.sleep(0)  # lets the restart of a program that has just exited begin
+        unready = [] if programs.is_recovering else programs.starting
+        if _has_fault_before_any_exit(history) and not is_control:
+            starts = await self._failed_starts()
+            # If an abandoned program has recovered, the others may only be missing its setup.
+            if starts and abandoned <= {start.node for start in starts}:
+                for node, exit_code, waited_s, line in starts:
+                    value = {"down": True, "exit_code": exit_code, "waited_s": waited_s}
+                    history.record_nemesis(UNHEALTHY, {"node": node, **value}, line)
+                return starts[0]._replace(log_line=mask(starts[0].log_line))
+        looping = [] if programs.is_recovering else programs.starting
+        for node in dict.fromkeys([*unready, *looping]):
+            line = last_relevant_line(await self._log_of(node))
+            history.record_nemesis(UNHEALTHY, {"node": node}, line)
+        return None
+
+    async def _failed_starts(self) -> list[FailedStart]:
         """Wait until each program is up or down. Return those that are down, killed ones first."""
         programs = self._programs
         with programs.watched():
@@ -68,7 +100,7 @@ class Recovery:
         services = self._application.services
         killed = {node for service in programs.killed for node in services[service]}
         down.sort(key=lambda node: node not in killed)
-        logs = {node: await self.log_of(node) for node in down}
+        logs = {node: await self._log_of(node) for node in down}
         # Another process has its port, or the kernel has not released it yet.
         if any(_PORT_IN_USE.search(line) for log in logs.values() for line in log):
             return []
@@ -94,7 +126,7 @@ class Recovery:
             return "finished" if is_job else "down"
         return "recovering"
 
-    async def log_of(self, node: str) -> Sequence[str]:
+    async def _log_of(self, node: str) -> Sequence[str]:
         """Return the end of the log of a program's latest start that has failed."""
         starts = self._programs.starts[node]
         if starts.is_hung or not starts.exits:
@@ -110,3 +142,12 @@ class Recovery:
             waited_s=round(time.monotonic() - since_s, 1),
             log_line=last_relevant_line(log),
         )
+
+
+def _has_fault_before_any_exit(history: AttemptHistory) -> bool:
+    for op in history.ops:
+        if op.f == EXITED:
+            return False
+        if op.f.startswith("start-"):
+            return True
+    return False

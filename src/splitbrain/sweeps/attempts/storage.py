@@ -37,7 +37,7 @@ def store_attempt(
 
     Unless the attempt has passed, the directory gets its part of the sweep's logs.
     """
-    history = History(attempt.ops)
+    history = History(attempt.history.ops)
     calls = attempt.traffic.calls
     # A report compares a startup that has had a fault with that of a recording.
     if attempt.schedule.is_startup or attempt.schedule == AttemptSchedule():

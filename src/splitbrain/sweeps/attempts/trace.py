@@ -40,11 +40,9 @@ class AttemptTimes(NamedTuple):
 
 @dataclass(kw_only=True)
 class AttemptTrace:
-    """``SweepAttempt`` and ``AttemptTraffic`` describe most attributes.
+    """``SweepAttempt`` and its parts describe most attributes.
 
     Attributes:
-        trailing_calls: in a study, the calls that the application made after the test had ended.
-        paused_calls: the calls during the pauses of a study.
         has_tracer: whether a tracer may have affected the attempt.
         is_inspected: whether the test has a check, or has made a call after its last action.
         passive_calls: the calls that passive services have made by themselves.
@@ -85,7 +83,7 @@ class AttemptTrace:
     @classmethod
     def of(cls, attempt: SweepAttempt, finished: Finished) -> AttemptTrace:
         traffic = attempt.traffic
-        errors = (op.error or "" for op in attempt.ops if op.f == ACT)
+        errors = (op.error or "" for op in attempt.history.ops if op.f == ACT)
         return cls(
             finished=finished,
             times=_times_of(attempt),
@@ -94,14 +92,14 @@ class AttemptTrace:
             calls=traffic.calls,
             startup_calls=traffic.startup_calls,
             early_calls=traffic.early_calls,
-            trailing_calls=attempt.trailing_calls,
-            paused_calls=attempt.paused_calls,
-            choices=attempt.choices,
+            trailing_calls=attempt.study.trailing_calls,
+            paused_calls=attempt.study.paused_calls,
+            choices=attempt.router.choices,
             bypasses=attempt.bypasses,
             plumbing=attempt.plumbing,
             passive_calls=attempt.passivity.violations,
             killed=attempt.programs.killed,
-            test_s=(attempt.time_ns() - attempt.ready_ns) / 1e9,
+            test_s=(attempt.traffic.time_ns() - attempt.ready_ns) / 1e9,
             has_tracer=attempt.has_tracer,
             has_swallowed_assertion=any(error.startswith("AssertionError") for error in errors),
             is_inspected=bool(traffic.stage or traffic.is_inspected),
@@ -109,7 +107,7 @@ class AttemptTrace:
             outcome=_outcome_of(attempt, finished),
             check=_check_result(attempt),
             limits=attempt.faults.limits,
-            obstacle=attempt.obstacle,
+            obstacle=attempt.router.obstacle,
         )
 
     @property
@@ -136,8 +134,8 @@ class AttemptTrace:
 
 
 def _times_of(attempt: SweepAttempt) -> AttemptTimes:
-    actions = [op for op in attempt.ops if op.f == ACT]
-    checks = [op for op in attempt.ops if op.f == CHECK]
+    actions = [op for op in attempt.history.ops if op.f == ACT]
+    checks = [op for op in attempt.history.ops if op.f == CHECK]
     invoked_ns = sum(op.time_ns for op in checks if op.type == "invoke")
     completed_ns = sum(op.time_ns for op in checks if op.type != "invoke")
     return AttemptTimes(
@@ -146,28 +144,30 @@ def _times_of(attempt: SweepAttempt) -> AttemptTimes:
         acted_ns=actions[0].time_ns if actions else attempt.ended_ns,
         ended_ns=attempt.ended_ns,
         checking_ns=completed_ns - invoked_ns,
-        gaps_s=attempt.gaps_s,
+        gaps_s=attempt.study.gaps_s,
     )
 
 
 def _outcome_of(attempt: SweepAttempt, finished: Finished) -> AttemptOutcome | None:
     if attempt.observer.change is None:
         return None
-    has_exit = any(op.f == EXITED for op in attempt.ops)
+    has_exit = any(op.f == EXITED for op in attempt.history.ops)
     return AttemptOutcome(
         finished=finished,
-        acknowledged=attempt.acknowledged,
+        acknowledged=attempt.history.acknowledged,
         change=attempt.observer.change,
         idle=attempt.observer.idle,
         has_restart=has_exit
         or bool(attempt.programs.killed or attempt.faults.servers.restarted),
-        is_serial=all(choice.previous in ("", choice.chosen) for choice in attempt.choices),
+        is_serial=all(
+            choice.previous in ("", choice.chosen) for choice in attempt.router.choices
+        ),
         outputs=attempt.observer.outputs,
     )
 
 
 def _check_result(attempt: SweepAttempt) -> CheckResult:
-    endings = {op.type for op in attempt.ops if op.f == CHECK}
+    endings = {op.type for op in attempt.history.ops if op.f == CHECK}
     if "fail" in endings or ("info" in endings and attempt.traffic.is_inspected):
         return "failed"
     is_stale = attempt.has_used_replayed_value and attempt.traffic.habits.reads_own_write

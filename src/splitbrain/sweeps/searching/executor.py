@@ -245,14 +245,14 @@ class Executor:
             purpose=request.purpose,
             result=outcome,
             text="" if outcome == "passed" else headline,
-            seconds=round(attempt.time_ns() / 1e9, 2),
+            seconds=round(attempt.traffic.time_ns() / 1e9, 2),
         )
-        checks = (op for op in attempt.ops if op.f == CHECK and op.type == "fail")
+        checks = (op for op in attempt.history.ops if op.f == CHECK and op.type == "fail")
         waited_s = next((op.value.get("waited_s", 0) for op in checks), 0)
         finished = Finished(record, request.schedule, result.sentence, evidence, waited_s)
         finished.failed_start = attempt.failed_start
         finished.has_repeated_action = attempt.has_repeated_action
-        finished.ignored_error = ignored_error(attempt.ops, attempt.traffic.all_calls)
+        finished.ignored_error = ignored_error(attempt.history.ops, attempt.traffic.all_calls)
         return AttemptTrace.of(attempt, finished)
 
     def stop(self) -> None:
