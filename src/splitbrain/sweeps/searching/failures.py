@@ -164,9 +164,8 @@ class FailureExaminer:
         """Record a failure that has recurred in the last of its repetitions."""
         findings = self._findings
         start = repetitions.last.finished.failed_start
-        if (
-            failure.failed_start and not start
-        ):  # only the check has failed, which is a new failure
+        if failure.failed_start and not start:
+            # Only the check has failed this time, which is a new failure.
             return (yield from self.confirm(request, repetitions.last))
         findings.repetitions = len(repetitions.traces)
         if needs_tracer:
