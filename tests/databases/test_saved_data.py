@@ -122,12 +122,6 @@ def test_redis_returns_to_its_saved_state(with_service, system):
             assert first.script_exists(script) == [False]
             assert first.config_get("maxmemory-policy") == {"maxmemory-policy": "noeviction"}
             subscriber.close()
-        first.set("migrated", 1)
-        restore_later = await db.save()
-        for each, is_migrated in ((restore, 0), (restore_later, 1)):
-            await each()
-            first.connection_pool.disconnect()
-            assert first.exists("migrated") == is_migrated
         first.close()
         other.close()
         assert db.node.state().incarnation == 1
@@ -237,10 +231,6 @@ def test_other_services_are_restored_from_their_files(with_service, system, node
             assert await exchange(value) == 1
             await restore()
         assert await exchange(4) == 1
-        restore_later = await db.save()
-        for each, value in ((restore, 1), (restore_later, 4)):
-            await each()
-            assert await exchange(5) == value
 
     with_service(system, body, nodes)
 
@@ -259,53 +249,28 @@ def sql_session(url):
         yield connection.cursor()
 
 
-MIGRATIONS = {
-    "postgres": (
-        "CREATE SCHEMA shop; CREATE TABLE shop.t (a int)",
-        """CREATE ROLE app; CREATE DATABASE app OWNER app; ALTER TABLE shop.t OWNER TO app;
-        ALTER DATABASE postgres SET work_mem = '7MB'; ALTER TABLE shop.t ADD b int""",
-        "SET allow_in_place_tablespaces = on; CREATE TABLESPACE late LOCATION ''",
-        """TABLE shop.t; SELECT rolname FROM pg_roles; SHOW work_mem; SELECT spcname FROM pg_tablespace;
-        SELECT datname, datdba FROM pg_database WHERE datname NOT LIKE 'splitbrain%'""",
-    ),
-    "mariadb": (
-        "CREATE DATABASE shop; CREATE TABLE shop.t (a int)",
-        "CREATE USER app; CREATE DATABASE app; ALTER TABLE shop.t ADD b int",
-        "CREATE TABLE mysql.late (a int)",
-        "SELECT * FROM shop.t; SELECT user FROM user; SHOW DATABASES LIKE 'app'; SHOW TABLES",
-    ),
+OBSTACLES = {
+    "postgres": "SELECT pg_create_physical_replication_slot('slot')",
+    "mariadb": "CREATE TABLE shop.lines (a int NOT NULL) ENGINE=CSV",
 }
-"""Three changes, the last of which requires a copy of the files, and the queries that show them."""
+"""What a server cannot save while it runs."""
 
 
-@pytest.mark.parametrize("system", MIGRATIONS)
-@pytest.mark.parametrize(
-    "order", [(0, 1), pytest.param((0, 1, 0, 2, 1, 0, 3, 1), marks=pytest.mark.deep)], ids=len
-)
-def test_several_states_are_restored_in_any_order(with_service, system, order):
-    *changes, queries = MIGRATIONS[system]
-
+@pytest.mark.parametrize("system", OBSTACLES)
+def test_an_sql_server_restarts_for_a_state_that_it_cannot_recreate(with_service, system):
     async def body(db):
-        def execute(script):
-            results = []
-            with sql_session(db.url) as cursor:
-                for statement in script.split(";"):
-                    cursor.execute(statement)
-                    if cursor.description:
-                        results.append(sorted(cursor.fetchall(), key=str))
-            return results
-
-        states = []
-        for change in (*changes, "SELECT 1")[: max(order) + 1]:
-            execute(f"{change}; INSERT INTO shop.t (a) VALUES ({len(states)})")
-            states.append((execute(queries), await db.save()))
-            if len(states) == 2:
-                assert db.node.state().incarnation == 1
-        for number in order:
-            expected, restore = states[number]
-            await restore()
-            assert execute(queries) == expected
-            execute("INSERT INTO shop.t (a) VALUES (9)")
+        with sql_session(db.url) as cursor:
+            cursor.execute("CREATE SCHEMA shop")
+            cursor.execute("CREATE TABLE shop.t (a int)")
+            cursor.execute(OBSTACLES[system])
+        restore = await db.save()
+        assert db.node.state().incarnation == 2
+        with sql_session(db.url) as cursor:
+            cursor.execute("INSERT INTO shop.t VALUES (1)")
+        await restore()
+        with sql_session(db.url) as cursor:
+            cursor.execute("SELECT count(*) FROM shop.t")
+            assert cursor.fetchone() == (0,)
 
     with_service(system, body, **({"fsync": "off"} if system == "postgres" else {}))
 
@@ -320,7 +285,7 @@ class Files(sb.SystemUnderTest):
         )
 
 
-def test_a_plugin_keeps_its_only_state(with_service):
+def test_a_plugin_saves_and_restores_its_own_data(with_service):
     calls = []
 
     class OneState(sb.Deployment):
@@ -335,8 +300,6 @@ def test_a_plugin_keeps_its_only_state(with_service):
 
     async def body(db):
         restore = await db.save()
-        with pytest.raises(Unsupported, match="only one state"):
-            await db.save()
         await restore()
         assert calls == ["save", "restore"]
 

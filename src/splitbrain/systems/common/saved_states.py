@@ -1,4 +1,4 @@
-"""The interface of the bundled deployments that save any number of states while they run."""
+"""The interface of the bundled deployments that save their data while they run."""
 
 from __future__ import annotations
 
@@ -11,10 +11,9 @@ class SavedStates(ABC):
     def save_state(self) -> Any:
         """Save the servers' data, and return the function that restores it.
 
-        That function ends all sessions. It stays valid when further states are saved or restored.
-        Both it and this method may be ordinary or ``async def``.
+        That function ends all sessions. Both it and this method may be ordinary or ``async def``.
 
         Raises:
             Unsupported: this state cannot be restored exactly, so the files must be copied. The
-                data and the earlier states are unchanged.
+                data is unchanged.
         """

@@ -21,13 +21,10 @@ from splitbrain.systems.mysql.replication import FixedPrimary, Galera
 
 if TYPE_CHECKING:
     from splitbrain.systems.common import sql_connection
-    from splitbrain.systems.mysql.saved_data import SavedDatabases
     from splitbrain.systems.mysql.session import Connection
 
 
 class MySqlDeployment(ReplicatedServers, SavedStates, LaggingReplicas):
-    __latest: SavedDatabases | None = None
-
     @cached_property
     def _existing(self) -> Mapping[str, tuple[str, MysqlServer]]:
         """The address and the credentials of each node's server in ``--endpoints``."""
@@ -88,9 +85,8 @@ class MySqlDeployment(ReplicatedServers, SavedStates, LaggingReplicas):
 
         require_own_single_server(self.spec)
         server = self.system.credentials(self.address(self.spec.nodes[0]))
-        saved = SavedDatabases(server, self.__latest)
+        saved = SavedDatabases(server)
         saved.save()
-        self.__latest = saved
         return saved.restore
 
     @contextlib.asynccontextmanager

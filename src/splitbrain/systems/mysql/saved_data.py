@@ -21,8 +21,8 @@ from pymysql.constants import ER
 from splitbrain import HostError, Unsupported
 from splitbrain.systems.mysql.endpoints import MysqlServer
 
-_PREFIX: Final = "splitbrain_saved"
-"""Begins the name of each state's database with the copied rows."""
+_COPIES: Final = "splitbrain_saved"
+"""The database with the copied rows."""
 _NOT_SAVED: Final = ("information_schema", "mysql", "performance_schema", "sys")
 _SYSTEM_DATABASES: Final = ("mysql", "sys")
 _SERVER_TABLES: Final = re.compile(
@@ -100,9 +100,7 @@ class _Session:
 
     def databases(self) -> list[str]:
         names = [name for (name,) in self.ask("SHOW DATABASES")]
-        return [
-            name for name in names if name not in _NOT_SAVED and not name.startswith(_PREFIX)
-        ]
+        return [name for name in names if name not in _NOT_SAVED and name != _COPIES]
 
     def variables(self) -> dict[str, str]:
         """Return the global variables, except for the positions of replication."""
@@ -202,13 +200,10 @@ class _Session:
 
 
 class SavedDatabases:
-    """One saved state of a server. All methods block."""
+    """The saved state of a server. All methods block."""
 
-    def __init__(self, server: MysqlServer, previous: SavedDatabases | None) -> None:
+    def __init__(self, server: MysqlServer) -> None:
         self._server = server
-        self._previous = previous
-        self._number: int = previous._number + 1 if previous else 1
-        self._copies = f"{_PREFIX}_{self._number}"
         self._variables: dict[str, str] = {}
         self._system_objects: set[tuple[str, str, str]] = set()
         self._checksums: dict[str, int] = {}
@@ -234,9 +229,7 @@ class SavedDatabases:
                 if engine not in _ENGINES and not _SERVER_TABLES.fullmatch(name):
                     raise Unsupported(f"mysql.{name} (TABLE {engine}) cannot be copied")
             self._system_objects = session.system_objects()
-            if self._previous and self._previous._system_objects != self._system_objects:
-                raise Unsupported("objects in the databases mysql and sys cannot be recreated")
-            session.ask(f"CREATE DATABASE {self._copies}")
+            session.ask(f"CREATE DATABASE {_COPIES}")
             for database, schema in self._schemas.items():
                 self._expected[database] = schema.definitions
                 for name in schema.names("TABLE"):
@@ -258,7 +251,7 @@ class SavedDatabases:
 
     def _save_rows(self, session: _Session, database: str, name: str) -> None:
         table = _quoted(database, name)
-        copy = f"{self._copies}.t{len(self._inserts)}"
+        copy = f"{_COPIES}.t{len(self._inserts)}"
         if session.has_rows(table):
             names = session.ask(_STORED_COLUMNS, database, name)
             columns = ", ".join(_quoted(column) for (column,) in names)

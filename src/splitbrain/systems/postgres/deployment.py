@@ -15,7 +15,6 @@ from splitbrain.systems.common.sessions import closing
 
 if TYPE_CHECKING:
     from splitbrain.systems.common import sql_connection
-    from splitbrain.systems.postgres.saved_data import SavedDatabases
     from splitbrain.systems.postgres.session import Connection
 
 _EFFECTIVE_SETTINGS: Final = "SELECT name, current_setting(name), unit FROM pg_settings"
@@ -31,8 +30,6 @@ _CHECKPOINTER_VIEW_SINCE: Final = 170000
 
 
 class PostgresDeployment(ReplicatedServers, SavedStates, LaggingReplicas):
-    __latest: SavedDatabases | None = None
-
     def _server(self, node: str) -> str:
         address = self.address(node)
         return address if self.spec.has_endpoints else self.system.connection_string(address)
@@ -82,9 +79,8 @@ class PostgresDeployment(ReplicatedServers, SavedStates, LaggingReplicas):
         from splitbrain.systems.postgres.saved_data import SavedDatabases
 
         require_own_single_server(self.spec)
-        saved = SavedDatabases(self._server(self.spec.nodes[0]), self.__latest)
+        saved = SavedDatabases(self._server(self.spec.nodes[0]))
         saved.save()
-        self.__latest = saved
         return saved.restore
 
     @contextlib.asynccontextmanager

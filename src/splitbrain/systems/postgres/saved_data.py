@@ -18,8 +18,8 @@ from psycopg.sql import SQL, Identifier, Literal
 
 from splitbrain import HostError, Unsupported
 
-_PREFIX: Final = "splitbrain_saved"
-"""Begins the names of the templates, and of each state's database with the copied catalogs."""
+_ADMIN: Final = "splitbrain_saved"
+"""The database with the copied catalogs. The names of the templates also begin with this."""
 _MIN_VERSION: Final = 150000
 """Older versions update their statistics asynchronously, so ``_USAGE`` would be unreliable."""
 _POLL_S: Final = 0.002
@@ -38,7 +38,7 @@ _END_SESSIONS: Final = """SELECT pg_terminate_backend(pid) FROM pg_stat_activity
     WHERE pid <> pg_backend_pid() AND backend_type IN ('client backend', 'walsender')"""
 _USAGE: Final = f"""SELECT datname, datistemplate, oid, pg_stat_get_db_sessions(oid),
     pg_stat_get_db_stat_reset_time(oid)
-    FROM pg_database WHERE datname <> 'template0' AND NOT starts_with(datname, '{_PREFIX}')"""  # noqa: S608
+    FROM pg_database WHERE datname <> 'template0' AND NOT starts_with(datname, '{_ADMIN}')"""  # noqa: S608
 """A database that has had no new session is unchanged, and does not need to be recreated."""
 _LAST_RECOVERY: Final = "SELECT pg_postmaster_start_time(), stats_reset FROM pg_stat_archiver"
 """Changes when the server has lost its statistics."""
@@ -49,7 +49,6 @@ _DROP_SUBSCRIPTION: Final = (
     "ALTER SUBSCRIPTION {} SET (slot_name = NONE)",  # so that the publisher is not contacted
     "DROP SUBSCRIPTION {}",
 )
-_TABLESPACES: Final = "SELECT oid FROM pg_tablespace ORDER BY oid"
 _NEW_TABLESPACES: Final = """SELECT spcname FROM pg_tablespace
     WHERE oid NOT IN (SELECT oid FROM saved_pg_tablespace)"""
 _MOVED: Final = """SELECT l.datname FROM pg_database l JOIN saved_pg_database s USING (oid)
@@ -96,14 +95,10 @@ class _Database:
 
 
 class SavedDatabases:
-    """One saved state of the server with this connection string. All methods block."""
+    """The saved state of the server with this connection string. All methods block."""
 
-    def __init__(self, server: str, previous: SavedDatabases | None) -> None:
+    def __init__(self, server: str) -> None:
         self._server = server
-        self._previous = previous
-        self._number: int = previous._number + 1 if previous else 1
-        self._admin = f"{_PREFIX}_{self._number}"
-        self._tablespaces: list[tuple[int]] = []
         self._databases: dict[str, _Database] = {}
         self._last_recovery: object = None
         self._settings = b""
@@ -119,13 +114,8 @@ class SavedDatabases:
                     "a template cannot have prepared transactions, replication slots, "
                     "replication origins or subscriptions"
                 )
-            self._tablespaces = connection.execute(_TABLESPACES).fetchall()
-            if self._previous and self._previous._tablespaces != self._tablespaces:
-                raise Unsupported(
-                    "states that are saved as templates must share their tablespaces"
-                )
-            connection.execute(f"CREATE DATABASE {self._admin} TEMPLATE template0")
-        with self._connect(self._admin) as admin:
+            connection.execute(f"CREATE DATABASE {_ADMIN} TEMPLATE template0")
+        with self._connect(_ADMIN) as admin:
             self._load_settings(admin)  # or else a later reset would change their values
             for catalog in ("pg_database", "pg_tablespace", *_CATALOGS):
                 admin.execute(f"CREATE TABLE saved_{catalog} AS TABLE {catalog}")
@@ -136,7 +126,7 @@ class SavedDatabases:
             _end_sessions(admin)
             self._last_recovery = admin.execute(_LAST_RECOVERY).fetchone()
             for name, _, oid, *usage in admin.execute(_USAGE).fetchall():
-                template = Identifier(f"{self._admin}_{oid}")
+                template = Identifier(f"{_ADMIN}_{oid}")
                 admin.execute(
                     SQL("CREATE DATABASE {} TEMPLATE {} ALLOW_CONNECTIONS false").format(
                         template, Identifier(name)
@@ -147,7 +137,7 @@ class SavedDatabases:
             admin.execute("CHECKPOINT")  # otherwise the first restore would be slow
 
     def restore(self) -> None:
-        with self._connect(self._admin) as admin:
+        with self._connect(_ADMIN) as admin:
             _end_sessions(admin)
             self._restore_settings(admin)
             self._release_databases(admin)
@@ -184,7 +174,7 @@ class SavedDatabases:
                     f"PostgreSQL has not reloaded its settings after {_TIMEOUT_S} s"
                 )
             time.sleep(_POLL_S)
-        with self._connect(self._admin) as later:  # a new session reports the postmaster's time
+        with self._connect(_ADMIN) as later:  # a new session reports the postmaster's time
             ((_, self._settings_loaded_at),) = later.execute(_SETTINGS)
 
     def _release_databases(self, admin: _Connection) -> None:
@@ -250,7 +240,6 @@ def _recreate(admin: _Connection, name: str, database: _Database) -> None:
         SQL("CREATE DATABASE {} TEMPLATE {}").format(Identifier(name), database.template)
     )
     ((oid,),) = admin.execute("SELECT oid FROM pg_database WHERE datname = %s", [name])
-    # database.oid is not the saved one if the server has been restored from its files.
     ((old,),) = admin.execute("SELECT oid FROM saved_pg_database WHERE datname = %s", [name])
     admin.execute(_RENUMBER.format(old=old, new=oid))
     database.oid = oid

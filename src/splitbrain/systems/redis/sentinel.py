@@ -33,7 +33,6 @@ class SentinelDeployment(RedisDeployment, SavedStates, LaggingReplicas):
         self._sentinel_clients: dict[str, SentinelClient] = {}
         self._listeners: list[asyncio.Task[None]] = []
         self._switchover: asyncio.Task[None] | None = None
-        self._has_saved_state = False
 
     def _create_sentinel_client(self, node: str) -> SentinelClient:
         from splitbrain.systems.redis.connection import SentinelClient
@@ -62,10 +61,8 @@ class SentinelDeployment(RedisDeployment, SavedStates, LaggingReplicas):
 
         require_own_single_server(self.spec)
         async with closing(self._direct(self.spec.nodes[0], _RESTORE_TIMEOUT_S)) as connection:
-            if not self._has_saved_state:
-                # A setup stands for the configuration file, so its settings must survive a restart.
-                await connection.ask_all([("CONFIG", "REWRITE")])
-                self._has_saved_state = True
+            # A setup stands for the configuration file, so its settings must survive a restart.
+            await connection.ask_all([("CONFIG", "REWRITE")])
             return partial(self._restore, await save_keys(connection))
 
     async def _restore(self, saved: SavedKeys) -> None:

@@ -16,8 +16,7 @@ import tempfile
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Final, Literal, cast
-from weakref import WeakKeyDictionary
+from typing import Final, cast
 
 from splitbrain.contracts.deployment import SavedData, accepts_connections, raise_crash
 from splitbrain.contracts.running import RunningSystem
@@ -40,20 +39,15 @@ _REMEDY: Final = "Define save_data and restore_data in the system's Deployment"
 
 _Probe = Callable[[], Awaitable[object]]
 
-_saved_by: Final = WeakKeyDictionary[DeployedCluster, Literal["plugin", "files"]]()
-"""How a service has been saved, if that restricts how its further states are saved."""
-
 
 async def save_data(running: RunningSystem, testbed: Testbed) -> Callable[[], Awaitable[None]]:
     """Save the data of a service that is ready, and return the function that restores it.
 
     Saving and restoring may both end the sessions of the service's clients. Restoring also restarts
-    any node that is down or paused. A service can be saved several times, and its states can be
-    restored in any order.
+    any node that is down or paused. Each service is saved only once.
 
     Raises:
-        Unsupported: splitbrain did not start the servers, or cannot restore their data, or a plugin
-            already holds the one state that ``SavedData`` allows. Earlier states stay valid.
+        Unsupported: splitbrain did not start the servers, or cannot restore their data.
         HostError: a server or the file system reported an error.
     """
     deployment = running.deployment if isinstance(running, DeployedCluster) else None
@@ -90,24 +84,17 @@ async def restarter_of(
 async def _save_running(cluster: DeployedCluster) -> Callable[[], object] | None:
     """Save a state without stopping the servers. Return None if their files must be copied."""
     deployment = cluster.deployment
-    if _saved_by.get(cluster) == "plugin":
-        raise Unsupported("the system's save_data keeps only one state")
-    if _saved_by.get(cluster) == "files":
-        # Restoring those files would erase a later state that is kept on the server.
-        return None
     with contextlib.suppress(Unsupported):
         if isinstance(deployment, SavedData):
             await call_plugin(deployment.save_data)
-            _saved_by[cluster] = "plugin"
             return deployment.restore_data
         if isinstance(deployment, SavedStates):
             restore: Callable[[], object] = await call_plugin(deployment.save_state)
             return restore
-    _saved_by[cluster] = "files"
     return None
 
 
-def save_directory(directory: str, parent: str) -> Callable[[], None]:
+def _save_directory(directory: str, parent: str) -> Callable[[], None]:
     """Copy a stopped program's directory, and return the function that restores it. Both block.
 
     Links are saved as links, and their targets are not saved. The copy is a new directory in
@@ -214,7 +201,7 @@ class _Service:
             )
         for node in self._nodes:
             _reject_outside_links(node.data_dir, (node.data_dir, node.config_dir))
-        return [save_directory(node.data_dir, parent) for node in self._nodes]
+        return [_save_directory(node.data_dir, parent) for node in self._nodes]
 
     async def restore_files(self, restorers: Sequence[Callable[[], None]]) -> None:
         with self.explaining("restore"):
