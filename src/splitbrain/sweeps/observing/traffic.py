@@ -29,12 +29,12 @@ from splitbrain.sweeps.calls import (
     FILES,
     REDELIVERY,
     UNPARSED,
+    ActionKind,
     AttemptSchedule,
     Observed,
 )
 from splitbrain.sweeps.observing.exclusions import Exclusions
 from splitbrain.sweeps.observing.idle import IdleCalls
-from splitbrain.sweeps.observing.snapshot import SnapshotPolicy
 from splitbrain.sweeps.observing.views import CatalogLookup
 
 _CLEANUP_S: Final = 0.1
@@ -44,7 +44,7 @@ _DATABASES: Final = ("postgres", "mysql", "mongodb")
 
 @dataclass
 class UsualStart:
-    """What each node does in every start of one kind.
+    """What each node does in every start.
 
     Attributes:
         startup: the calls that it makes before it is ready.
@@ -65,15 +65,14 @@ class Habits:
         work_s: the longest time for which the application has worked before a check.
         late_polls: the idle calls that begin only with the test.
         unprompted: the fingerprints of calls that can coincide with a check, which does not cause them.
-        first_start: a start from the data after the servers' setup.
-        later_start: a start from the snapshot.
+        start: what the programs do in every start.
         failed_preparations: the test's calls that fail before its first action.
         storing: the unprotected programs that keep data in files.
         listeners: the programs that wait for a server's messages, each with that server.
         writes: the calls of the test that have, or may have, an effect.
         lookup: the SQL servers' catalogs, once the first attempt has looked them up.
         random_names: the signatures whose words have varied between attempts.
-        actions: for each call of ``act`` or ``race`` in the test, whether it is a race.
+        actions: the test's calls of ``act`` and ``race``.
         reads_own_write: whether the actions end with a read by the test, after a write.
         first_ended_s: when the first attempt with each schedule that has no fault or order ended.
         queues: the names that may be those of a broker's queues.
@@ -84,16 +83,14 @@ class Habits:
     work_s: float = 0.0
     late_polls: set[Name] = field(default_factory=set)
     unprompted: set[tuple[Name, str]] = field(default_factory=set)
-    first_start: UsualStart = field(default_factory=UsualStart)
-    later_start: UsualStart = field(default_factory=UsualStart)
-    snapshot: SnapshotPolicy = field(default_factory=SnapshotPolicy)
+    start: UsualStart = field(default_factory=UsualStart)
     failed_preparations: set[Name] = field(default_factory=set)
     storing: frozenset[str] = frozenset()
     listeners: set[tuple[str, str]] = field(default_factory=set)
     writes: list[Observed] = field(default_factory=list)
     lookup: CatalogLookup | None = None
     random_names: RandomNames = NO_RANDOM_NAMES
-    actions: list[bool] = field(default_factory=list)
+    actions: list[ActionKind] = field(default_factory=list)
     reads_own_write: bool = False
     first_ended_s: dict[AttemptSchedule, float] = field(default_factory=dict)
     queues: set[str] = field(default_factory=set)
@@ -101,6 +98,16 @@ class Habits:
     @property
     def catalog(self) -> SqlCatalog:
         return self.lookup.catalog if self.lookup else NO_CATALOG
+
+    @property
+    def has_single_action(self) -> bool:
+        """Whether the test calls ``act`` exactly once, and has no race."""
+        return self.actions == ["act"]
+
+    @property
+    def unraced_actions(self) -> list[int]:
+        """The numbers of the actions that are not races, counted from 1."""
+        return [number for number, kind in enumerate(self.actions, 1) if kind == "act"]
 
 
 class AttemptTraffic:
