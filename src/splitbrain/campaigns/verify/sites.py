@@ -106,11 +106,17 @@ class SiteBuild:
         )
 
     def _is_same(self, failure: SiteFailure) -> bool:
-        """Whether it is in a function or a driver that has had the finding."""
-        if self._finding.failures[0].is_repeated_by_driver and failure.is_repeated_by_driver:
-            return True
-        functions = {(each.path, each.function) for each in self._finding.failures}
-        return (failure.path, failure.function) in functions
+        """Whether it has the finding's function, or else its test, its fault and its request."""
+        for each in self._finding.failures:
+            if (each.path, each.function) == (failure.path, failure.function):
+                return True
+            if (each.test, each.fault, each.kind) == (
+                failure.test,
+                failure.fault,
+                failure.kind,
+            ):
+                return True
+        return False
 
     def _doubt(self, record: SweepRecord) -> str:
         if record.doubt:
