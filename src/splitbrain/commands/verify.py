@@ -192,8 +192,9 @@ def command(
 ) -> None:
     """Repeat the test of FINDING until it fails in the same way, or has passed often enough.
 
-    FINDING is the ID of a hunt's finding, or the directory of a failed run, a sweep or a sweep's
-    attempt. The test uses the system's files as they are now, unless you select another build.
+    FINDING is the ID that a hunt or pytest --splitbrain-sweep printed, or the directory of a failed
+    run, a sweep or a sweep's attempt. The test uses the system's files as they are now, unless you
+    select another build.
 
     One failure shows that the bug is present. How many passes show that it is gone depends on how
     often the test failed with the bug, so verify before the fix as well as after it. Runs that are
