@@ -74,7 +74,9 @@ def write_project(root: Path, sites: int, tests: int) -> None:
     (root / "test_shop.py").write_text(TESTS.format(sites=sites, tests=tests))
     identity = ["-c", "user.name=benchmark", "-c", "user.email=benchmark@example.invalid"]
     for arguments in (["init"], ["add", "."], ["commit", "-m", "Begin"]):
-        subprocess.run(["git", *identity, *arguments], cwd=root, check=True, capture_output=True)
+        subprocess.run(
+            ["git", *identity, *arguments], cwd=root, check=True, capture_output=True
+        )
     functions[-1] = SWALLOWING.format(n=sites - 1)
     (root / "shop.py").write_text("".join([HEAD, *functions]))
 

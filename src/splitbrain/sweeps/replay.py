@@ -36,6 +36,8 @@ _PYTEST_CONFIGURATION: Final = (
     *("--splitbrain-exclude", "--splitbrain-writable", "--splitbrain-migrate"),
 )
 """The options that a repeat command keeps, because a test may behave differently without them."""
+_PYTEST_SWITCHES: Final = (_NO_SANDBOX, "--no-migrations", "--nomigrations", "--reuse-db")
+"""Those that have no value."""
 
 
 def split_configuration(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
@@ -46,7 +48,7 @@ def split_configuration(arguments: Sequence[str]) -> tuple[list[str], list[str]]
         name = word.partition("=")[0] if word.startswith("--") else word[:2]
         if word in _PYTEST_CONFIGURATION:
             kept += [word, next(words, "")]
-        elif name in (*_PYTEST_CONFIGURATION, _NO_SANDBOX):
+        elif name in (*_PYTEST_CONFIGURATION, *_PYTEST_SWITCHES):
             kept.append(word)
         else:
             others.append(word)

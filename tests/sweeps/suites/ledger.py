@@ -33,6 +33,32 @@ def tag(connection):
         connection.cursor().execute("INSERT INTO deposits VALUES (0)")  # failed
 
 
+def _add_fee(connection):
+    with contextlib.suppress(Exception):
+        connection.cursor().execute("INSERT INTO deposits VALUES (-1)")  # failed
+
+
+def charge(connection):
+    _add_fee(connection)
+    return has_deposit(connection)
+
+
+def _try_interest(connection, errors):
+    try:
+        connection.cursor().execute("INSERT INTO deposits VALUES (1)")
+    except Exception as error:  # noqa: BLE001
+        errors.append(error)
+
+
+def pay_interest(connection):
+    errors = []
+    _try_interest(connection, errors)
+    if errors:
+        with contextlib.suppress(Exception):
+            has_deposit(connection)
+        raise errors[0]
+
+
 def has_deposit(connection):
     cursor = connection.cursor()
     cursor.execute("SELECT * FROM deposits")

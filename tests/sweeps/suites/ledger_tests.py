@@ -43,3 +43,12 @@ def test_deposit(cursor):
     ledger.deposit()
     cursor.execute("SELECT sum(amount) FROM deposits")
     assert cursor.fetchone() == (5,)
+
+
+def test_later_query_of_the_same_function(connection, cursor):
+    assert ledger.charge(connection)
+
+
+def test_error_that_is_raised_later(connection, cursor):
+    ledger.pay_interest(connection)
+    assert ledger.has_deposit(connection)

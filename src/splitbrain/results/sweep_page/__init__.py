@@ -42,7 +42,7 @@ from splitbrain.results.stored_sweeps import (
 )
 from splitbrain.results.sweep_page.diagram import diagram_of
 from splitbrain.results.sweep_page.overview import background_of, overview_of
-from splitbrain.results.sweep_page.table import site_columns, table_of
+from splitbrain.results.sweep_page.table import site_columns, site_rows, table_of
 from splitbrain.results.sweeps import Lead, SweepRecord, attempt_directory
 from splitbrain.results.text import shorten, span
 from splitbrain.results.verdict_layout import Label
@@ -117,6 +117,7 @@ def sweep_page(
         leads=record.leads,
         record=record,
         table=table_of(record),
+        sites=site_rows(record),
         site_columns=site_columns(record),
         link=lambda number: "#attempt" if number == record.failure else link(number),
         **shown,

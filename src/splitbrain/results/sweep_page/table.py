@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Final, TypeVar
+from typing import Final, TypeVar, get_args
 
 import msgspec
 
@@ -18,6 +18,7 @@ from splitbrain.results.stored_sweeps import (
     steps_of,
     trials_of,
 )
+from splitbrain.results.suite_sweeps import SiteResult, SweptSite
 from splitbrain.results.sweeps import DEPTHS, PlannedFault, SweepRecord, SweptCall
 from splitbrain.results.text import and_list, plural
 
@@ -152,6 +153,19 @@ def table_of(record: SweepRecord) -> SweepTable:
         omitted_troubles=max(0, len(troubles) - _LISTED_MAX),
         disturbed=sum(map(_was_disturbed, planned)),
     )
+
+
+def site_rows(record: SweepRecord) -> list[SweptSite]:
+    """Return the call sites with their troubles first, but no variant that is beyond the depth."""
+    order = (*get_args(SiteResult), NOT_RUN, BEYOND)
+
+    def rank(site: SweptSite) -> int:
+        return min(map(order.index, site.results.values()), default=len(order))
+
+    rows = (
+        site for site in record.sites if not site.variant or rank(site) < order.index(BEYOND)
+    )
+    return sorted(rows, key=rank)
 
 
 def site_columns(record: SweepRecord) -> dict[str, str]:

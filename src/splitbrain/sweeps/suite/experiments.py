@@ -180,6 +180,8 @@ class Experiments:
 
 def _is_reported(job: Job, trial: Trial, usual: Reaction) -> bool:
     """``usual`` is the reaction without a fault, because a test may provoke errors itself."""
+    if _is_later_error(job, trial):
+        return False
     has_run_twice = job.fault == "lost-reply" and job.target.is_write and trial.is_repeated
     has_status = trial.reaction.has_server_error and not usual.has_server_error
     has_given_up = trial.ending.has_given_up or has_status
@@ -193,10 +195,19 @@ def _is_reported(job: Job, trial: Trial, usual: Reaction) -> bool:
 
 def _has_failed(job: Job, trial: Trial) -> bool:
     """A test that was cut off shows nothing, unless the code has returned without making its write."""
-    if trial.ending.outcome != "cut off":
-        return trial.ending.outcome in ("failed", "hung")
-    is_lost = job.target.is_write and job.fault != "lost-reply" and not trial.is_repeated
-    return is_lost and trial.reaction.has_test_continued
+    if trial.ending.outcome == "cut off":
+        return _is_write_lost(job, trial) and trial.reaction.has_test_continued
+    return trial.ending.outcome in ("failed", "hung") or _is_later_error(job, trial)
+
+
+def _is_write_lost(job: Job, trial: Trial) -> bool:
+    return job.target.is_write and job.fault != "lost-reply" and not trial.is_repeated
+
+
+def _is_later_error(job: Job, trial: Trial) -> bool:
+    """Whether the code has ignored a lost write, and only its next call has raised an error."""
+    is_ignored = _is_write_lost(job, trial) and trial.reaction.is_swallowed
+    return is_ignored and trial.ending.outcome == "reported"
 
 
 def _is_undisturbed(trial: Trial) -> bool:

@@ -113,6 +113,7 @@ class Reaction(NamedTuple):
         has_test_continued: the test has gone on to another line since the fault.
         has_server_error: the last response that the test got before that has a status of 5xx.
         has_success: it has a status below 400, so that a handler has swallowed the error.
+        is_swallowed: a function of the project has caught it and returned, as if it had succeeded.
         is_logged: it was being handled when a warning or worse was logged.
     """
 
@@ -122,6 +123,7 @@ class Reaction(NamedTuple):
     has_test_continued: bool = False
     has_server_error: bool = False
     has_success: bool = False
+    is_swallowed: bool = False
     is_logged: bool = False
 
     @property

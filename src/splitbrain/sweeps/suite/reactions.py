@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dis
 import inspect
 import logging
 import mmap
@@ -49,6 +50,9 @@ class Reactions:
         self._later_frames: set[int] = set()
         """The IDs of the project's frames that have begun since the test continued."""
         self._has_later_server_error = False
+        self._first_error: BaseException | None = None
+        self._catcher: int | None = None
+        """The ID of the latest frame of the project that this error has reached, while that runs."""
         # Python 3.11 cannot begin to trace a thread that is already running.
         threading.settrace(self._trace_call)
 
@@ -111,6 +115,7 @@ class Reactions:
         self._has_fault = has_fault
         self._later_frames.clear()
         self._has_later_server_error = False
+        self._first_error = self._catcher = None
 
     def _note_record(self, *arguments: Any, **keywords: Any) -> logging.LogRecord:
         record = self._make_record(*arguments, **keywords)
@@ -129,6 +134,7 @@ class Reactions:
             yield
         finally:
             self._is_tracing = False
+            self._first_error = None  # its frames may keep a connection open
             sys.settrace(previous)
 
     def _trace_call(self, frame: FrameType, _event: str, _argument: object) -> Any:
@@ -165,9 +171,30 @@ class Reactions:
     def _trace_project(self, frame: FrameType, event: str, argument: Any) -> Any:
         if event == "exception" and self.is_driver_error(argument[1]):
             self._note("has_reached_project")
+            self._note_error(frame, argument[1])
         elif event == "return":
             self._note_response(frame, argument)
+            if id(frame) == self._catcher:
+                self._note_catcher_exit(frame, argument)
         return self._trace_project
+
+    def _note_error(self, frame: FrameType, error: BaseException) -> None:
+        """Follow the fault's own error, which the project may also keep and raise later."""
+        causes = _with_causes(error, is_last=self._is_from_driver)
+        if self._first_error is None:
+            self._first_error = next(filter(self._is_from_driver, causes), error)
+        if any(cause is self._first_error for cause in causes):
+            self._catcher = id(frame)
+            self._note("is_swallowed", False)
+
+    def _note_catcher_exit(self, frame: FrameType, value: object) -> None:
+        """Only the instruction distinguishes a return from an exception or a suspension."""
+        instruction = dis.opname[frame.f_code.co_code[frame.f_lasti]]
+        if instruction in ("YIELD_VALUE", "RESUME"):
+            return
+        self._catcher = None
+        if instruction.startswith("RETURN_") and not _is_failure(value):
+            self._note("is_swallowed")
 
     def _trace_test(self, frame: FrameType, event: str, argument: Any) -> Any:
         if event == "line":
@@ -204,6 +231,13 @@ class Reactions:
 
     def _origin(self, frame: FrameType) -> Origin:
         return self._project.origin(frame.f_code.co_filename)
+
+
+def _is_failure(value: object) -> bool:
+    """Whether a function has returned a value that can report an error to its caller."""
+    if value is False or issubclass(type(value), BaseException):
+        return True
+    return (_status_of(value) or 0) >= 400
 
 
 def _status_of(value: object) -> int | None:
