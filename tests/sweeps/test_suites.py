@@ -232,6 +232,19 @@ def test_a_known_finding_covers_only_its_own_callers(shop):
 
 @needs_redis
 @pytest.mark.processes
+@pytest.mark.deep
+def test_each_caller_with_a_handler_gets_the_faults_of_a_shared_write(shop):
+    slower_visit = SHOP_TESTS.replace(
+        "shop.count_visit()", "time.sleep(0.5); shop.count_visit()"
+    )
+    (shop / "test_shop.py").write_text(slower_visit)
+    done = execute(shop, "pytest", "--splitbrain-sweep=redis", "--splitbrain-depth=writes")
+    assert done.returncode == 1
+    assert "test_visit failed" in done.stdout
+
+
+@needs_redis
+@pytest.mark.processes
 @pytest.mark.skipif(not shutil.which("git"), reason="git is not installed")
 def test_a_diff_selects_the_callers_that_it_touches_and_has_a_report(shop):
     for arguments in (["init", "-b", "main"], ["add", "."], ["commit", "-m", "Begin"]):
@@ -273,6 +286,38 @@ def test_verify_follows_a_finding_through_edits(shop):
     assert execute(shop, "splitbrain", "verify", sweep / "shop-put").returncode == 1
     (shop / "shop.py").write_text(SHOP)
     assert execute(shop, "splitbrain", "verify", sweep).returncode == 0
+
+
+COUNTER = """
+import shop
+
+def count():
+    def increment(pipe):
+        pipe.multi()
+        pipe.incr("visits")
+        pipe.execute()
+
+    shop.client.transaction(increment, "lock")
+"""
+COUNTER_TEST = """
+import counter, shop
+
+def test_count():
+    shop.client.flushall()
+    counter.count()
+    assert shop.client.get("visits") == b"1"
+"""
+
+
+@needs_redis
+@pytest.mark.processes
+@pytest.mark.deep
+def test_a_driver_that_repeats_a_callback_has_the_finding(shop):
+    (shop / "counter.py").write_text(COUNTER)
+    (shop / "test_counter.py").write_text(COUNTER_TEST)
+    options = ["--splitbrain-sweep=redis", "--splitbrain-depth=writes"]
+    execute(shop, "pytest", "test_counter.py", *options)
+    assert [finding["id"] for finding in latest(shop)["findings"]] == ["redis-driver-retries"]
 
 
 MIGRATION = """

@@ -61,7 +61,7 @@ class SiteFailure(msgspec.Struct, frozen=True, kw_only=True):
         call: the server and the signature of the call that got the fault.
         kind: that signature without Redis's keys.
         is_repeated: whether the same request was then sent again.
-        is_repeated_by_driver: whether that happened without any error for the project's code.
+        is_repeated_by_driver: whether the driver did that, without any handler in the project's code.
         is_logged: whether the code logged the driver's error, as a warning or worse.
         route: the project's lines that led to the call, from the innermost.
         callers: the function and the text of each of those lines.

@@ -10,14 +10,15 @@ import _thread
 import ast
 import asyncio
 import contextlib
+import dis
 import functools
 import gc
 import os
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from multiprocessing.connection import Client
 from pathlib import Path
-from types import FrameType
+from types import CodeType, FrameType
 from typing import Any, Final
 
 from splitbrain.sweeps.suite.messages import (
@@ -25,6 +26,7 @@ from splitbrain.sweeps.suite.messages import (
     REACTION,
     Caller,
     Likelihood,
+    Site,
     verb_of,
 )
 from splitbrain.sweeps.suite.project import Origin, Project
@@ -168,14 +170,32 @@ class _CallerFinder:
         if self._origin(innermost) == "test":
             return Caller(site, "test" if likelihood.is_in_process else "child", likelihood)
         is_asserted = any(_is_asserting(each) for each in outer if self._origin(each) == "test")
-        sites = (self._project.site(each) for each in outer if self._origin(each) == "project")
+        own_frames = [each for each in outer if self._origin(each) == "project"]
+        guarded = (each for each in own_frames if _has_handler(each.f_code, each.f_lasti))
         return Caller(
             site,
             "assertion" if is_asserted else "project",
             likelihood,
-            route=tuple(dict.fromkeys(sites)),  # the depth of a recursion makes no new route
+            route=self._lines_of(own_frames),
+            handlers=self._lines_of(guarded),
             is_traced=likelihood.is_in_process and innermost.f_trace is not None,
         )
+
+    def _lines_of(self, frames: Iterable[FrameType]) -> tuple[Site, ...]:
+        """Each line occurs once, so that the depth of a recursion makes no difference."""
+        return tuple(dict.fromkeys(map(self._project.site, frames)))
+
+
+@functools.cache
+def _has_handler(code: CodeType, offset: int) -> bool:
+    """Whether an instruction is inside a ``try`` or ``with`` statement."""
+    entries = dis.Bytecode(code).exception_entries  # type: ignore[attr-defined]
+    # Since Python 3.12, each generator also has a handler for StopIteration.
+    return any(
+        entry.start <= offset < entry.end
+        and dis.opname[code.co_code[entry.target]] != "CALL_INTRINSIC_1"
+        for entry in entries
+    )
 
 
 def _module_of(frame: FrameType) -> str:

@@ -76,6 +76,7 @@ class Caller(NamedTuple):
             project's on behalf of an assertion. ``child`` is a test that waits for a program, which
             may be the project's. ``library`` is a thread with neither, while the project is idle.
         route: the other lines of the project in the stack, from the innermost.
+        handlers: those of them that could catch an exception.
         is_traced: whether an exception at the site would be observed.
     """
 
@@ -83,6 +84,7 @@ class Caller(NamedTuple):
     role: Literal["project", "assertion", "child", "test", "library"]
     likelihood: Likelihood
     route: tuple[Site, ...] = ()
+    handlers: tuple[Site, ...] = ()
     is_traced: bool = False
 
     @property
@@ -114,6 +116,7 @@ class Reaction(NamedTuple):
         has_server_error: the last response that the test got before that has a status of 5xx.
         has_success: it has a status below 400, so that a handler has swallowed the error.
         is_swallowed: a function of the project has caught it and returned, as if it had succeeded.
+        has_returned_to_driver: the driver has called the project, and has got the error back.
         is_logged: it was being handled when a warning or worse was logged.
     """
 
@@ -124,6 +127,7 @@ class Reaction(NamedTuple):
     has_server_error: bool = False
     has_success: bool = False
     is_swallowed: bool = False
+    has_returned_to_driver: bool = False
     is_logged: bool = False
 
     @property

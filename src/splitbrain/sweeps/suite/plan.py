@@ -46,11 +46,13 @@ class Target(NamedTuple):
     Attributes:
         variant: None for the first call in any test. The project may treat an error differently if
             it comes by another route, or late in a loop, so those calls are further targets.
+        handlers: the callers that could catch an error. Each set of them has its own first call.
     """
 
     place: Place
     is_write: bool
     variant: tuple[Site, ...] | Literal["last"] | None = None
+    handlers: tuple[Site, ...] = ()
 
     @property
     def is_main_write(self) -> bool:
@@ -126,7 +128,7 @@ class SuitePlan:
                 self.excluded[Target(place, is_write)] = reason
                 continue
             entry = call, Reach(seconds, test, counts[place], caller.route)
-            reached.setdefault(Target(place, is_write), entry)
+            reached.setdefault(Target(place, is_write, handlers=caller.handlers), entry)
             reached.setdefault(Target(place, is_write, caller.route), entry)
             if counts[place] > 1:
                 reached[Target(place, is_write, "last")] = entry

@@ -186,6 +186,7 @@ class Reactions:
         if any(cause is self._first_error for cause in causes):
             self._catcher = id(frame)
             self._note("is_swallowed", False)
+            self._note("has_returned_to_driver", False)
 
     def _note_catcher_exit(self, frame: FrameType, value: object) -> None:
         """Only the instruction distinguishes a return from an exception or a suspension."""
@@ -193,8 +194,11 @@ class Reactions:
         if instruction in ("YIELD_VALUE", "RESUME"):
             return
         self._catcher = None
-        if instruction.startswith("RETURN_") and not _is_failure(value):
-            self._note("is_swallowed")
+        if instruction.startswith("RETURN_"):
+            self._note("is_swallowed", not _is_failure(value))
+        elif caller := frame.f_back:
+            module, file = str(caller.f_globals.get("__name__")), caller.f_code.co_filename
+            self._note("has_returned_to_driver", self._project.is_driver(module, file))
 
     def _trace_test(self, frame: FrameType, event: str, argument: Any) -> Any:
         if event == "line":

@@ -63,10 +63,13 @@ class Trial:
 
     @property
     def is_repeated_by_driver(self) -> bool:
-        """Whether a request ran twice, although the project's code has seen no error."""
+        """Whether a request ran twice, although the project's code has not handled any error."""
         is_lost = self.struck is not None and self.struck.fault == "lost-reply"
-        is_hidden = self.is_traced and not self.reaction.has_reached_project
-        return is_lost and is_hidden and self.is_repeated and self.ending.outcome != "hung"
+        if not is_lost or self.ending.outcome == "hung":
+            return False
+        if self.reaction.has_returned_to_driver:  # as in a callback of redis-py's transaction()
+            return True
+        return self.is_traced and self.is_repeated and not self.reaction.has_reached_project
 
     @property
     def is_repeated(self) -> bool:

@@ -156,7 +156,9 @@ class SuiteVerdict:
         results |= dict.fromkeys(self.search.remaining, "not run")
         results |= self.search.results.jobs
         targets = {target for target in plan.reaches if target.variant is None}
-        targets |= {*plan.excluded, *(job.target for job in results)}
+        selected = {target.place for target in targets}
+        targets |= {target for target in plan.excluded if target.place not in selected}
+        targets |= {job.target for job in results}
         sites = []
         for target in sorted(targets, key=lambda each: (each.place, _variant_text(each))):
             jobs = (Job(target, fault) for fault in FAULTS)
@@ -327,7 +329,8 @@ def _some(names: Sequence[str]) -> str:
 
 def _variant_text(target: Target) -> str:
     if target.variant is None:
-        return ""
+        handlers = and_list([str(site) for site in target.handlers])
+        return f"inside the try or with statement around {handlers}" if handlers else ""
     if target.variant == "last":
         return "as the last such call of a test"
     return f"called from {', from '.join(map(str, target.variant)) or 'a test'}"
