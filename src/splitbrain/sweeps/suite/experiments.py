@@ -22,7 +22,8 @@ from splitbrain.sweeps.suite.plan import Job, Reach
 from splitbrain.sweeps.suite.runner import SuiteRunner, Trial
 
 _HANG_S: Final = 10.0
-_CONFIRMED_HANG_S: Final = 40.0
+_PATIENT_HANG_S: Final = 40.0
+"""A test may wait before a retry, so it gets this long until it has hung once after its fault."""
 _SLOWDOWN: Final = 3
 _REPETITIONS: Final = 3
 _CONFIDENCE: Final = 0.98
@@ -55,9 +56,9 @@ class Experiments:
 
     def observe(self, job: Job, reach: Reach) -> Observation:
         """Inject a fault, and repeat the test until the result is established."""
-        trial = self._attempt(job, reach)
+        trial = self._attempt(job, reach, _PATIENT_HANG_S)
         if not _is_decided(trial) and self._passes(reach):
-            trial = self._attempt(job, reach)
+            trial = self._attempt(job, reach, _PATIENT_HANG_S)
         if not _is_decided(trial):
             return Observation("missed")
         if not _is_undisturbed(trial) or trial.reaction.has_error:
@@ -132,10 +133,8 @@ class Experiments:
                 return Observation("missed")
             for _ in range(passes):
                 without_fault.add("passed")
-            trial = self._attempt(job, reach, _CONFIRMED_HANG_S if repetition else _HANG_S)
+            trial = self._attempt(job, reach, _HANG_S if is_hang else _PATIENT_HANG_S)
             has_failed = trial.struck is not None and _has_failed(job, trial)
-            if is_hang and not has_failed:
-                return Observation(_result_after_delay(trial))
             with_fault.add("failed" if has_failed else "passed")
             without_fault.earlier = with_fault.counts
             if has_failed and without_fault.answer == "gone":
@@ -150,7 +149,7 @@ class Experiments:
         for repetition in range(_REPETITIONS):
             if repetition == _REPETITIONS - 1:  # so that times in whole seconds vary
                 time.sleep(max(0.0, began_s + 1 - time.monotonic()))
-            trial = self._attempt(job, reach, compares=True)
+            trial = self._attempt(job, reach, _PATIENT_HANG_S, compares=True)
             if trial.struck is None:
                 return Observation("missed")
             pair = [self._outcome(trial), self._outcome(self._control(reach, compares=True))]
@@ -216,10 +215,3 @@ def _is_undisturbed(trial: Trial) -> bool:
 
 def _is_decided(trial: Trial) -> bool:
     return trial.struck is not None and trial.ending.outcome not in ("skipped", "unprepared")
-
-
-def _result_after_delay(trial: Trial) -> SiteResult:
-    """A test that seemed to hang may only have waited before a retry."""
-    if trial.struck and trial.ending.outcome in ("passed", "reported"):
-        return "passed" if trial.ending.outcome == "passed" else "reported"
-    return "unconfirmed"
