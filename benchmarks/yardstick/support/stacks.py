@@ -15,6 +15,6 @@ def on_redis(**settings: object) -> pytest.MarkDecorator:
 
 def on_postgres(setup: str | None = None) -> pytest.MarkDecorator:
     """The script ``setup`` runs once, and gets the URL of the database as its argument."""
-    command = f"{{python}} {setup} {{db}}" if setup else None
+    command = f"{{python}} {setup} {{db}}" if setup else ()
     stack = sb.Stack({"db": sb.Service("postgres", setup=command)})
     return pytest.mark.sweep(stack, recovery_s=RECOVERY_S)
