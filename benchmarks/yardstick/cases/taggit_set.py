@@ -17,7 +17,9 @@ import splitbrain as sb
 
 django_site.configure("django.contrib.contenttypes", "taggit")
 
-from taggit.managers import TaggableManager  # noqa: E402 - it requires the settings
+# These modules require the settings.
+from django.contrib.contenttypes.models import ContentType  # noqa: E402
+from taggit.managers import TaggableManager  # noqa: E402
 
 
 class Article(models.Model):
@@ -30,6 +32,7 @@ class Article(models.Model):
 @on_postgres(setup=__file__)
 def test_an_article_has_its_old_or_its_new_tags(sweep: sb.Sweep) -> None:
     django_site.connect(sweep.url("db"))
+    ContentType.objects.clear_cache()  # the database has been reset
     article = Article.objects.create()
     article.tags.add("draft")
 
