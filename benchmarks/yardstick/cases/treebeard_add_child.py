@@ -1,7 +1,8 @@
 """django-treebeard 4.8.0: if ``add_child`` fails, the parent counts a child that does not exist.
 
 Cause: ``MP_AddChildHandler.process`` updates the parent and inserts the child without a transaction.
-That release leaves transactions to its callers.
+That release advises its callers to use transactions. The maintainers have since added them, as the
+fix for https://github.com/django-treebeard/django-treebeard/issues/220.
 Fix: the release in requirements.txt, whose methods are atomic.
 """
 
