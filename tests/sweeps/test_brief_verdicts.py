@@ -1,8 +1,11 @@
 """The brief form of a verdict counts its limits, and never hides one."""
 
+import pytest
+
 from splitbrain.results.sweeps import ControlRecord, Lead, StateRow, SweepRecord, sweep_text
 from splitbrain.sweeps.planning.findings import SweepFindings
 from splitbrain.sweeps.planning.plan import SweepPlan
+from splitbrain.sweeps.planning.treatments import Treatment
 from splitbrain.sweeps.remarks import COUNTED, Reason, Remark
 from splitbrain.sweeps.settings import SweepSettings
 from splitbrain.sweeps.verdicts.conclusion import conclude
@@ -67,8 +70,30 @@ def test_a_greater_depth_is_not_advised_for_faults_that_only_needed_more_time():
     plan.add_recordings([[call("COMMIT")]] * 2)
     findings = SweepFindings(passed=[plan.pop()], obstacle=Reason("budget", "the time ran out"))
     text = "\n".join(conclude(findings, plan, settings, PYTEST_FLAGS).full)
-    assert "untested   dropped-request (in the attempts that remain)" in text
+    assert "1 planned attempt that did not run, including all with dropped-request" in text
     assert "untested   pause (--splitbrain-depth calls)" in text
+
+
+@pytest.mark.parametrize("treatment", [each for each in Treatment if not each.gets_faults])
+def test_the_full_form_names_the_link_of_every_call_without_faults(treatment):
+    settings = SweepSettings(depth="writes", faults=("lost-reply",))
+    plan = SweepPlan(settings, (), ())
+    plan.add_recordings([[call("COMMIT"), call("COMMIT", callee="audit")]] * 2)
+    plan.ledger.entries[-1].treatment = treatment
+    findings = SweepFindings(passed=[plan.pop()])
+    lines = conclude(findings, plan, settings, PYTEST_FLAGS).full
+    assert sum("untested" in line and "-> audit" in line for line in lines) == 1
+
+
+def test_the_settings_for_timers_share_one_line():
+    settings = SweepSettings(faults=("pause",))
+    plan = SweepPlan(settings, (), ())
+    plan.add_recordings([[call("COMMIT")]] * 2)
+    findings = SweepFindings(passed=[plan.pop()], has_active_programs=True)
+    lines = conclude(findings, plan, settings, PYTEST_FLAGS).full
+    (line,) = (line for line in lines if "stall_s" in line)
+    assert "quiet_s" in line
+    assert "raise that setting" in line
 
 
 def test_the_longest_verdict_keeps_each_kind_of_line(tmp_path):

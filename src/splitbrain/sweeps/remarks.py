@@ -1,4 +1,8 @@
-"""What the parts of a sweep contribute to its verdict."""
+"""What the parts of a sweep contribute to its verdict.
+
+A limit gets a line if it names something in this application that was left out, or if the user can
+act on it. One that all sweeps share and that no setting changes belongs in docs/reference/sweeps.md.
+"""
 
 from __future__ import annotations
 

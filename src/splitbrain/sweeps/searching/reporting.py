@@ -14,7 +14,7 @@ from splitbrain.results.text import and_list, plural
 from splitbrain.results.verdict_layout import Label
 from splitbrain.sweeps.calls import AttemptSchedule
 from splitbrain.sweeps.planning.failed_starts import faults_cause
-from splitbrain.sweeps.remarks import COUNTED, OMITTED, Remark
+from splitbrain.sweeps.remarks import COUNTED, Remark
 from splitbrain.sweeps.searching.confirming import ExaminedLead, LeadExaminer
 from splitbrain.sweeps.searching.trials import SweepTrials
 from splitbrain.sweeps.states.differences import short_name
@@ -171,7 +171,7 @@ def _remarks(trials: SweepTrials, comparison: StateComparison) -> Iterator[Remar
     if counted := sorted({name.service for name in changed if name.unit == "call"}):
         text = (
             f"each write that {and_list(counted)} executed had an effect, unless it repeated a PUT, "
-            "a DELETE or an idempotency key (a mock's files would be compared instead)"
+            "a DELETE or an idempotency key; to compare a mock's effects, store them in {data}"
         )
         yield Remark(Label.ASSUMED, text, COUNTED)
     changes = [outcome.change for outcome in trials.outcomes]
@@ -187,8 +187,6 @@ def _remarks(trials: SweepTrials, comparison: StateComparison) -> Iterator[Remar
         yield Remark(
             Label.UNCHECKED, f"{summary} ({reason})", f"{summary}, which could not be read"
         )
-    if restless := list(dict.fromkeys(map(str, variation.restless))):
-        omissions.insert(0, _in_tables("what varies by itself in", restless))
     if shifted := sorted(variation.after_gaps):
         omissions.append(
             _in_tables("what may derive from IDs after a gap in a sequence, in", shifted)
@@ -196,7 +194,7 @@ def _remarks(trials: SweepTrials, comparison: StateComparison) -> Iterator[Remar
     if restarted := sorted(set(map(str, comparison.after_restarts))):
         omissions.append(_in_tables("what restarts added or changed in", restarted))
     touched = {name for change in changes for name in change.tables if variation.includes(name)}
-    yield from _varying_fields(variation, sorted(touched.union(tables)))
+    yield from _varying_data(variation, sorted(touched.union(tables)))
     if comparison.undecided:
         attempts_text = plural(comparison.undecided, "attempt")
         text = f"the state after {attempts_text} in which only some actions succeeded"
@@ -222,7 +220,8 @@ def _in_tables(omission: str, names: Sequence[str]) -> Remark:
     return Remark(Label.UNCHECKED, f"{omission} {_names(names)}", f"{omission} {tables}")
 
 
-def _varying_fields(variation: Variation, tables: Sequence[TableName]) -> Iterator[Remark]:
+def _varying_data(variation: Variation, tables: Sequence[TableName]) -> Iterator[Remark]:
+    """Name the rows and fields that differ between attempts without faults, in one line."""
     varying = {
         f"{name}.{field_name(field.path)}".rstrip("."): field.is_loose
         for name in tables
@@ -230,12 +229,17 @@ def _varying_fields(variation: Variation, tables: Sequence[TableName]) -> Iterat
         for field in sorted(variation.varying(name), key=lambda field: field.is_loose)
         if not ("?" in name.name and (name.unit, *field.path) in _MASKED_FIELDS)
     }
-    if loose := sorted(name for name, is_loose in varying.items() if is_loose):
-        text = f"the contents of {_names(loose)}, which vary and cannot be compared by parts"
-        yield Remark(Label.UNCHECKED, text, OMITTED)
-    if exact := sorted(name for name, is_loose in varying.items() if not is_loose):
-        text = f"the parts of {_names(exact)} that also vary without faults"
-        yield Remark(Label.UNCHECKED, text, OMITTED)
-    if varying:
-        values = plural(len(varying), "value that also varies", "values that also vary")
-        yield Remark(Label.UNCHECKED, OMITTED, f"{values} without faults")
+    restless = list(dict.fromkeys(map(str, variation.restless)))
+    kinds = {
+        "rows of": restless,
+        "the contents of": sorted(name for name, is_loose in varying.items() if is_loose),
+        "parts of": sorted(name for name, is_loose in varying.items() if not is_loose),
+    }
+    if parts := [f"{kind} {_names(names)}" for kind, names in kinds.items() if names]:
+        places = [*restless, *varying]
+        where = _names(places) if len(places) == 1 else f"{len(places)} tables or fields"
+        yield Remark(
+            Label.UNCHECKED,
+            f"what also varies without faults ({'; '.join(parts)}); assert it in a check",
+            f"what also varies without faults in {where}",
+        )

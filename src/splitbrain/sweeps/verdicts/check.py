@@ -27,14 +27,16 @@ def control_remarks(controls: Sequence[ControlRecord]) -> Iterator[Remark]:
             text = f"your check missed {control.damage}"
             trace = f": {control.trace}" if control.trace else ""
             yield Remark(Label.UNCHECKED, text + trace, OMITTED if warning else text)
-    is_tested = bool(warning or noticed)
+    untested = []
     for result, reason in (
         ("no trace", "which left no trace"),
         ("inconclusive", "whose attempt was inconclusive"),
     ):
-        if untested := [control.damage for control in controls if control.result == result]:
-            yield Remark(
-                Label.UNCHECKED,
-                f"your check was not tested with {and_list(untested)}, {reason}",
-                OMITTED if is_tested else "whether your check notices any damage",
-            )
+        if damages := [control.damage for control in controls if control.result == result]:
+            untested.append(f"with {and_list(damages)}, {reason}")
+    if untested:
+        yield Remark(
+            Label.UNCHECKED,
+            f"your check was not tested {', or '.join(untested)}",
+            OMITTED if warning or noticed else "whether your check notices any damage",
+        )

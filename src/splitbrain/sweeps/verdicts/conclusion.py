@@ -141,7 +141,7 @@ def _limits(
     if findings.swallowed:
         attempts = plural(findings.swallowed, "attempt")
         text = f"an assertion inside an action, which failed in {attempts}"
-        yield Remark(Label.UNCHECKED, text)
+        yield Remark(Label.UNCHECKED, f"{text}; move it into a check")
     if findings.retried:
         attempts = plural(findings.retried, "attempt")
         yield Remark(Label.WARNING, f"{attempts} ended with an error, but passed when repeated")

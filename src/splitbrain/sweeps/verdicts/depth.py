@@ -10,31 +10,43 @@ from splitbrain.results.verdict_layout import Label
 from splitbrain.sweeps.planning.depths import FULL
 from splitbrain.sweeps.planning.findings import SweepFindings
 from splitbrain.sweeps.planning.plan import SweepPlan
+from splitbrain.sweeps.planning.treatments import Treatment
 from splitbrain.sweeps.remarks import OMITTED, Remark
 from splitbrain.sweeps.settings import SweepSettings
 from splitbrain.sweeps.verdicts.flags import Flags
+from splitbrain.sweeps.verdicts.tested import calls_text
 
 
 def depth_remarks(
     findings: SweepFindings, plan: SweepPlan, settings: SweepSettings, flags: Flags
 ) -> Iterator[Remark]:
+    yield from _greater_depths(findings, plan, settings, flags)
     depth = findings.complete_depth if findings.obstacle else plan.depth
     if depth is None:
         yield Remark(Label.TESTED, f"a part of the depth {DEPTHS[plan.depth]}", OMITTED)
         return
     yield Remark(Label.TESTED, f"the depth {DEPTHS[depth]}", OMITTED)
-    beyond = [
-        f"{DEPTHS[deeper]} would add {addition}"
-        for deeper in range(depth + 1, len(DEPTHS))
-        if (addition := _addition(deeper, findings, plan, settings))
-    ]
-    if beyond:
-        yield Remark(Label.UNTESTED, f"the greater depths: {', and '.join(beyond)}", OMITTED)
     if findings.obstacle:
         text = f"to accept the part that has passed: {flags.depth} {DEPTHS[depth]}"
         yield Remark(Label.NEXT, text)
     elif not (findings.doubts or findings.gaps):
         yield from _deeper_step(findings, plan, settings, flags)
+
+
+def _greater_depths(
+    findings: SweepFindings, plan: SweepPlan, settings: SweepSettings, flags: Flags
+) -> Iterator[Remark]:
+    parts = [
+        f"{flags.depth} {DEPTHS[deeper]} would add {addition}"
+        for deeper in range(plan.depth + 1, len(DEPTHS))
+        if (addition := _addition(deeper, findings, plan, settings))
+    ]
+    if entries := [
+        entry for entry in plan.ledger.entries if entry.treatment is Treatment.BEYOND_DEPTH
+    ]:
+        parts.append(f"{calls_text(entries)} would get faults only there")
+    if parts:
+        yield Remark(Label.UNTESTED, f"the greater depths: {'; '.join(parts)}", OMITTED)
 
 
 def _has_second_faults(depth: int, settings: SweepSettings) -> bool:

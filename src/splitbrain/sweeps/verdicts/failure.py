@@ -36,7 +36,7 @@ def failure_remarks(
 ) -> Iterator[Remark]:
     yield Remark(Label.TESTED, f"{_history(failure, findings)} {effort_text(findings)}")
     if not findings.is_single:
-        yield Remark(Label.UNTESTED, _remainder(failure, plan))
+        yield from _remainder(failure, plan)
     yield from ignored_error_remarks([failure])
     if failure.has_repeated_action:
         text = (
@@ -73,11 +73,9 @@ def _history(failure: Finished, findings: SweepFindings) -> str:
     return recurrence
 
 
-def _remainder(failure: Finished, plan: SweepPlan) -> str:
+def _remainder(failure: Finished, plan: SweepPlan) -> Iterator[Remark]:
+    reason = "because the sweep stopped at its first failure"
     if left := sum(schedule != failure.schedule for schedule in plan.remaining):
-        remainder = plural(left, "further attempt")
-    elif plan.ledger.entries:
-        remainder = "any attempts that this one would have led to"
-    else:
-        remainder = "all faults"
-    return f"{remainder}, because the sweep stopped at its first failure"
+        yield Remark(Label.UNTESTED, f"{plural(left, 'further attempt')}, {reason}")
+    elif not plan.ledger.entries:
+        yield Remark(Label.UNTESTED, f"all faults, {reason}")

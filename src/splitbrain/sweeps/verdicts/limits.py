@@ -8,10 +8,7 @@ from typing import Final
 
 from splitbrain.results.text import and_list, plural
 from splitbrain.results.verdict_layout import Label
-from splitbrain.sweeps.calls import (
-    DISK_FAULTS,
-    UNPARSED,
-)
+from splitbrain.sweeps.calls import DISK_FAULTS, UNPARSED
 from splitbrain.sweeps.planning.encryption import encryption_remarks
 from splitbrain.sweeps.planning.findings import SweepFindings
 from splitbrain.sweeps.planning.ledger import CallEntry
@@ -20,12 +17,31 @@ from splitbrain.sweeps.planning.treatments import Treatment
 from splitbrain.sweeps.remarks import OMITTED, Remark
 from splitbrain.sweeps.settings import SweepSettings
 from splitbrain.sweeps.verdicts.flags import Flags
-from splitbrain.sweeps.verdicts.tested import covered_calls, link_of
-from splitbrain.sweeps.verdicts.untried import faults_in, untried_remarks
+from splitbrain.sweeps.verdicts.tested import calls_text, covered_calls, links_text
+from splitbrain.sweeps.verdicts.untried import (
+    STALLS,
+    faults_in,
+    unreached_remarks,
+    untried_remarks,
+)
 
 _EXAMPLES_MAX: Final = 3
 _HARMLESS: Final = (Treatment.OBSERVER, Treatment.UNCHANGED)
 """A fault at such a call could not reveal a bug, so the brief form does not count them."""
+_UNAVOIDABLE: Final = (
+    *_HARMLESS,
+    Treatment.AFTER_TEST,
+    Treatment.IDLE,
+    Treatment.UNSTABLE,
+    Treatment.VARYING_STARTUP,
+    Treatment.FIRST_ATTEMPT,
+    Treatment.AFTER_FAULT,
+    Treatment.OTHER_ORDER,
+    Treatment.UNDER_LOAD,
+    Treatment.RENAMED,
+    Treatment.SQLITE_STEPS,
+)
+"""The user cannot act on these reasons, so their calls share one line."""
 
 
 def limit_remarks(
@@ -33,8 +49,7 @@ def limit_remarks(
 ) -> Iterator[Remark]:
     """Describe a sweep that has planned its faults."""
     yield from encryption_remarks(plan.ledger, settings.faults)
-    if findings.obstacle and len(plan):
-        yield Remark(Label.UNTESTED, f"{plural(len(plan), 'planned attempt')} that did not run")
+    yield from unreached_remarks(findings, plan, flags)
     if settings.faults:
         yield from untried_remarks(findings, plan, settings, flags)
         yield from _skipped_calls(plan)
@@ -47,56 +62,62 @@ def limit_remarks(
         yield Remark(Label.UNTESTED, f"{faults} at calls that vary, and did not occur again")
     if plan.has_more_orders:
         preemptions = plural(settings.preemptions, "preemption")
-        yield Remark(Label.UNTESTED, f"the orders with more than {preemptions}")
+        text = f"the orders with more than {preemptions}"
+        yield Remark(Label.UNTESTED, f"{text}; raise preemptions to include them", text)
     if findings.unsettled:
         attempts = plural(findings.unsettled, "attempt")
         text = f"late effects in {attempts}, because the application kept repeating calls"
-        yield Remark(Label.UNCHECKED, text)
-    if findings.has_active_programs:
-        yield _quiet_assumption(settings)
+        yield Remark(Label.UNCHECKED, f"{text}; exclude them if they are heartbeats", text)
+    yield from _timer_assumption(findings, settings)
     yield from _disk_limits(findings, settings)
 
 
-def _quiet_assumption(settings: SweepSettings) -> Remark:
-    longer_s = max(settings.quiet_s, settings.recovery_s)
-    return Remark(
-        Label.ASSUMED,
-        f"the application has finished when it has made only idle calls for {settings.quiet_s:g} s "
-        f"(quiet_s), or for {longer_s:g} s (recovery_s) if a fault has left a write undone",
-        f"the application has finished after {settings.quiet_s:g} s without a new call (quiet_s)",
-    )
+def _timer_assumption(findings: SweepFindings, settings: SweepSettings) -> Iterator[Remark]:
+    """State how short the application's timers must be for the sweep to have covered them."""
+    full, brief = [], []
+    if findings.has_active_programs:
+        text = f"background work pauses for less than {settings.quiet_s:g} s (quiet_s)"
+        longer_s = max(settings.quiet_s, settings.recovery_s)
+        full += [text, f"a failed write is retried within {longer_s:g} s (recovery_s)"]
+        brief.append(text)
+    if not faults_in(findings.passed).isdisjoint(STALLS):
+        text = f"timeouts are below {settings.stall_s:g} s (stall_s)"
+        full.append(text)
+        brief.append(text)
+    if full:
+        advice = "if not, raise that setting"
+        yield Remark(Label.ASSUMED, f"{and_list(full)}; {advice}", ", and ".join(brief))
 
 
 def _skipped_calls(plan: SweepPlan) -> Iterator[Remark]:
     """The brief form has one count for most calls, and one for each kind of file."""
-    by_reason = defaultdict(list)
+    by_treatment = defaultdict(list)
     for entry in plan.ledger.entries:
-        treatment = entry.treatment
-        if not treatment.gets_faults:
-            by_reason[treatment.text, treatment.advice].append(entry)
-    remarks = []
+        if not entry.treatment.gets_faults:
+            by_treatment[entry.treatment].append(entry)
+    unavoidable = []
     other_calls = 0
-    for (reason, advice), entries in by_reason.items():
-        explanation = f"{reason}; {advice}" if advice else reason
+    for treatment, entries in by_treatment.items():
+        reason = f"{treatment.text}; {treatment.advice}" if treatment.advice else treatment.text
+        number = sum(entry.count for entry in entries)
         if all(entry.call.is_notice for entry in entries):
-            text = f"the changes to {_files(entries)} {explanation}"
-            summary = f"the changes to {plural(len(entries), 'file')} {reason}"
+            summary = f"the changes to {plural(len(entries), 'file')} {treatment.text}"
+            yield Remark(Label.UNTESTED, f"the changes to {_files(entries)} {reason}", summary)
+        elif treatment is Treatment.EXCLUDED:
+            summary = plural(number, "excluded call")
+            yield Remark(Label.UNTESTED, f"{calls_text(entries)} {reason}", summary)
         else:
-            number = sum(entry.count for entry in entries)
-            text = f"{plural(number, 'call')} ({_links(entries)}) {explanation}"
-            summary = OMITTED
-            if entries[0].treatment is Treatment.EXCLUDED:
-                summary = plural(number, "excluded call")
-            elif entries[0].treatment not in _HARMLESS:
+            if treatment not in _HARMLESS:
                 other_calls += number
-        remarks.append(Remark(Label.UNTESTED, text, summary))
+            if treatment in _UNAVOIDABLE:
+                unavoidable += entries
+            elif treatment is not Treatment.BEYOND_DEPTH:  # the line about depths has those
+                yield Remark(Label.UNTESTED, f"{calls_text(entries)} {reason}", OMITTED)
+    if unavoidable:
+        text = f"{calls_text(unavoidable)} without faults; the report has the reason for each"
+        yield Remark(Label.UNTESTED, text, OMITTED)
     if other_calls:
         yield Remark(Label.UNTESTED, OMITTED, plural(other_calls, "other call"))
-    yield from remarks
-    if plan.ledger.plumbing:
-        exchanges = plural(plan.ledger.plumbing, "exchange")
-        text = f"{exchanges} without any effect, such as logins and pings"
-        yield Remark(Label.UNTESTED, text, OMITTED)
 
 
 def _spared_programs(
@@ -114,15 +135,17 @@ def _spared_programs(
 
 def _partly_swept_calls(plan: SweepPlan) -> Iterator[Remark]:
     covered = covered_calls(plan)
-    if links := _links([entry for entry in covered if entry.call.protocol == "bytes"]):
+    if links := links_text([entry for entry in covered if entry.call.protocol == "bytes"]):
         summary = f"{links} used {UNPARSED['bytes']}"
         text = f"{summary}, so each exchange of bytes counted as a call"
         yield Remark(Label.UNTESTED, text, f"error replies, because {summary}")
     sampled = [entry for entry in covered if entry.treatment.is_sampled]
     for treatment in Treatment:
         if entries := [entry for entry in sampled if entry.treatment is treatment]:
-            calls = f"{plural(len(entries), 'call')} ({_links(entries)})"
+            calls = f"{plural(len(entries), 'call')} ({links_text(entries)})"
             text = f"{calls}, {treatment.text}, got two faults at most"
+            if treatment is Treatment.LOOKALIKE:
+                text += "; raise occurrences to give them more"
             summary = f"{plural(len(sampled), 'call')} got two faults at most"
             yield Remark(Label.UNTESTED, text, summary)
 
@@ -133,17 +156,10 @@ def _disk_limits(findings: SweepFindings, settings: SweepSettings) -> Iterator[R
         if fault in DISK_FAULTS and fault not in injected and not findings.obstacle:
             text = f"{fault} was never injected; it needs changes to files in {{data}}"
             yield Remark(Label.WARNING, text)
-    if "power" in injected:
-        text = "a power loss tears no write, and spares servers and protected programs"
-        yield Remark(Label.ASSUMED, text)
-    elif "disk-error" in injected:
+    if "disk-error" in injected and "power" not in injected:
         yield Remark(
             Label.ASSUMED, "no failed sync is ignored (add power to nemesis to test that)"
         )
-
-
-def _links(entries: Sequence[CallEntry]) -> str:
-    return and_list(list(dict.fromkeys(link_of(entry.call) for entry in entries)))
 
 
 def _files(entries: Sequence[CallEntry]) -> str:

@@ -25,8 +25,17 @@ def covered_calls(plan: SweepPlan) -> list[CallEntry]:
     return [entry for entry in plan.ledger.entries if entry.has_fault]
 
 
-def link_of(call: Observed) -> str:
+def _link(call: Observed) -> str:
     return f"{call.name.caller} -> {call.name.callee}"
+
+
+def links_text(entries: Sequence[CallEntry]) -> str:
+    return and_list(list(dict.fromkeys(_link(entry.call) for entry in entries)))
+
+
+def calls_text(entries: Sequence[CallEntry]) -> str:
+    """Count these calls, and name their links."""
+    return f"{plural(sum(entry.count for entry in entries), 'call')} ({links_text(entries)})"
 
 
 def extent_text(findings: SweepFindings, plan: SweepPlan) -> str:
@@ -66,7 +75,7 @@ def tested_remarks(
         yield Remark("", f"{further} of the faults followed another fault", OMITTED)
     if early := sum(schedule.is_startup for schedule in with_faults):
         yield Remark("", f"{early} struck{DURING_STARTUP}", OMITTED)
-    if links := Counter(link_of(entry.call) for entry in covered_calls(plan)):
+    if links := Counter(_link(entry.call) for entry in covered_calls(plan)):
         counts = ", ".join(f"{link}: {count}" for link, count in links.items())
         yield Remark("", f"the calls were {counts}", OMITTED)
     if findings.double_orders is not None:

@@ -8,7 +8,7 @@ from typing import Final
 from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
 from splitbrain.results.attempts import FAULT_NOUNS
 from splitbrain.results.sweeps import DEPTHS
-from splitbrain.results.text import and_list
+from splitbrain.results.text import and_list, plural
 from splitbrain.results.verdict_layout import Label
 from splitbrain.substrates.proxy.protocols.base import LOST_ACK
 from splitbrain.sweeps.calls import (
@@ -25,12 +25,12 @@ from splitbrain.sweeps.calls import (
 from splitbrain.sweeps.planning.findings import SweepFindings
 from splitbrain.sweeps.planning.ledger import CallEntry
 from splitbrain.sweeps.planning.plan import SweepPlan
-from splitbrain.sweeps.remarks import OMITTED, Remark
+from splitbrain.sweeps.remarks import Remark
 from splitbrain.sweeps.settings import SweepSettings
 from splitbrain.sweeps.verdicts.flags import Flags
 from splitbrain.sweeps.verdicts.tested import covered_calls
 
-_STALLS: Final = ("late-request", "pause", "partition", "silent-partition")
+STALLS: Final = ("late-request", "pause", "partition", "silent-partition")
 _FAMILIES: Final = {
     **dict.fromkeys(("late-request", "pause"), "stalls"),
     **dict.fromkeys(("partition", "silent-partition"), "partitions"),
@@ -50,34 +50,41 @@ def untried_remarks(
     findings: SweepFindings, plan: SweepPlan, settings: SweepSettings, flags: Flags
 ) -> Iterator[Remark]:
     """Name each kind of fault with the setting that enables it."""
-    made = faults_in([*findings.passed, *(attempt.schedule for _, attempt in findings.doubts)])
-    yield from _unreached(plan, made, flags)
     yield from _not_chosen(findings, plan, settings, flags)
-    if not made.isdisjoint(_STALLS):
-        yield Remark(Label.UNTESTED, f"stalls of more than {settings.stall_s:g} s (stall_s)")
     yield from _impossible(findings, plan, settings)
     yield from (Remark(Label.UNTESTED, text) for text in sorted(findings.limits))
 
 
-def _unreached(plan: SweepPlan, made: Collection[str], flags: Flags) -> Iterator[Remark]:
+def unreached_remarks(
+    findings: SweepFindings, plan: SweepPlan, flags: Flags
+) -> Iterator[Remark]:
     """Name the faults that only a greater depth, or more time, would inject."""
+    made = faults_in([*findings.passed, *(attempt.schedule for _, attempt in findings.doubts)])
     depths: dict[str, int] = {}
     for schedule in reversed(plan.remaining):  # the shallowest attempt with a fault comes last
         depths |= dict.fromkeys(faults_in([schedule]), plan.depth_of(schedule))
     missing = [name for name in FAULT_SIDES if name in depths and name not in made]
     planned = [name for name in missing if depths[name] <= plan.depth]
     if planned:
-        yield _unreached_remark(planned, made, "in the attempts that remain")
+        attempts = f"{plural(len(plan), 'planned attempt')} that did not run, including all"
+        yield Remark(
+            Label.UNTESTED,
+            f"{attempts} with {and_list(planned)}",
+            f"{attempts} {_families(planned, made)}",
+        )
+    elif findings.obstacle and len(plan):
+        yield Remark(Label.UNTESTED, f"{plural(len(plan), 'planned attempt')} that did not run")
     if deeper := [name for name in missing if name not in planned]:
-        depth = DEPTHS[max(depths[name] for name in deeper)]
-        yield _unreached_remark(deeper, {*made, *planned}, f"{flags.depth} {depth}")
+        setting = f"{flags.depth} {DEPTHS[max(depths[name] for name in deeper)]}"
+        yield Remark(
+            Label.UNTESTED,
+            f"{and_list(deeper)} ({setting})",
+            f"{_families(deeper, {*made, *planned})} ({setting})",
+        )
 
 
-def _unreached_remark(names: Sequence[str], earlier: Collection[str], setting: str) -> Remark:
-    families = list(dict.fromkeys(_family(name, earlier) for name in names))
-    return Remark(
-        Label.UNTESTED, f"{and_list(names)} ({setting})", f"{and_list(families)} ({setting})"
-    )
+def _families(faults: Sequence[str], made: Collection[str]) -> str:
+    return and_list(list(dict.fromkeys(_family(fault, made) for fault in faults)))
 
 
 def _family(fault: str, made: Collection[str]) -> str:
@@ -116,12 +123,6 @@ def _impossible(
     has_acks = any(LOST_ACK in call.errors for call in calls)
     if has_acks and REDELIVERY in settings.faults and REDELIVERY not in applicable:
         yield Remark(Label.UNTESTED, "redelivery out of order (the test needs two messages)")
-    if any(call.is_file and call.node == CLIENT for call in calls):
-        yield Remark(
-            Label.UNTESTED, "disk faults at the action's files, which sweeps cannot inject"
-        )
-    if plan.storing and not findings.has_disks:
-        yield Remark(Label.UNTESTED, "disk faults, which need a stack", OMITTED)
     if WEBHOOK_REDELIVERY in settings.faults and any(map(_lacks_copy, plan.ledger.entries)):
         text = "the repetition of requests with HTTP/2, an Expect header or over 64 KB"
         yield Remark(Label.UNTESTED, text)
