@@ -128,7 +128,9 @@ def _spared_programs(
             f"{and_list(sorted(spared))} {'were' if len(spared) > 1 else 'was'} never killed"
         )
         text = summary
-        if spared - plan.storing and "callee-kill" in settings.faults:
+        if "kill" not in settings.faults:
+            text += "; add kill to nemesis"
+        elif spared - plan.storing and "callee-kill" in settings.faults:
             text += "; callee-kill needs a program that changes a data file, or is given {data}"
         yield Remark(Label.UNTESTED, text, summary)
 
