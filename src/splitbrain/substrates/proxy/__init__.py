@@ -312,4 +312,3 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     counts: dict[str, Counts] = {}
     report: TrapReport = TrapReport()
     call: HeldCall | None = None
-    plumbing: int = 0

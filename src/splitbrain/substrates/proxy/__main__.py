@@ -84,7 +84,7 @@ class _Server:
             )
         elif request.op != "ping":
             raise ValueError(f"unknown operation {request.op!r}")
-        return Reply(id=request.id, plumbing=self._watch.plumbing)
+        return Reply(id=request.id)
 
     def _control_calls(self, request: Request) -> None:
         if request.op == "watch":
@@ -97,7 +97,6 @@ class _Server:
             self._watch.connections = request.connections
             self._watch.catalog = request.catalog
             self._watch.random_names = request.random_names
-            self._watch.plumbing = 0
         elif request.op == "triggers":
             self._watch.set_triggers(request.triggers)
         elif request.op == "keep":

@@ -115,12 +115,9 @@ class Proxies:
         """Select the reported calls that are held. This has taken effect after ``catch_up``."""
         self._send(Request(id=0, op="triggers", triggers=tuple(triggers)))
 
-    async def catch_up(self) -> int:
-        """Wait until the listener has received every call so far.
-
-        Return how many exchanges since ``watch`` were not calls.
-        """
-        return (await self._request(Request(id=0, op="ping"))).plumbing
+    async def catch_up(self) -> None:
+        """Wait until the listener has received every call so far."""
+        await self._request(Request(id=0, op="ping"))
 
     def keep(self, call: HeldCall) -> bool:
         """Hold a call until it is acted on. Return False if it is not held, or may not be any more."""

@@ -49,7 +49,6 @@ class ParsedConnection:
         self.link = link
         self._parser = parser
         self._pending: dict[ParsedCall, int] = {}
-        self._has_sent_plumbing = False
         self.requests = CallGate(self, "request", parser.from_client)
         self.replies = CallGate(self, "reply", parser.from_server)
         if watch.connections:
@@ -118,16 +117,6 @@ class ParsedConnection:
         """Report the calls that will get no reply, because the connection has ended."""
         for call in list(self._pending):
             self.cancel(call)
-
-    def count_plumbing(self, side: Side, *, has_call: bool) -> None:
-        """Count the exchanges in which the parser has found no call, given each chunk of bytes."""
-        is_plumbing = not (has_call or self._pending)
-        if side == "request":
-            self._has_sent_plumbing = is_plumbing
-        elif self._has_sent_plumbing:
-            self._has_sent_plumbing = False
-            if is_plumbing and self.link in self.watch.links:
-                self.watch.plumbing += 1
 
     def _describe(
         self, call: ParsedCall, number: int, side: Side | Literal["abandoned"]
@@ -211,9 +200,6 @@ class CallGate:
             if isinstance(part, bytes):
                 self.queued_bytes += len(part)
             self._queue.append(part)
-        if parts and not self._has_ended:
-            has_call = any(isinstance(part, ParsedCall) for part in parts)
-            self.connection.count_plumbing(self.side, has_call=has_call)
 
     def _expire(self, timeout: Timeout) -> None:
         if self._is_closed or self._has_ended:

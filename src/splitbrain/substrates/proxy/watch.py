@@ -48,7 +48,6 @@ class CallWatch:
         connections: whether their new connections are also reported, at the client's first bytes.
         catalog: is passed to the parsers of new connections.
         random_names: masks the signatures of all calls.
-        plumbing: how many exchanges on these links were not calls, such as logins.
         copy: the link and the bytes of the latest request that an action has copied.
     """
 
@@ -59,7 +58,6 @@ class CallWatch:
         self.connections = False
         self.catalog = NO_CATALOG
         self.random_names = NO_RANDOM_NAMES
-        self.plumbing = 0
         self.copy = ("", b"")
         self.numbers = itertools.count(1)
         self._report = report

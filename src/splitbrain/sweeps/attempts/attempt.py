@@ -72,7 +72,6 @@ class SweepAttempt:
         has_used_replayed_value: whether the test has used an action's value from another attempt.
         has_repeated_action: whether an action has failed after a restart, and was performed again.
         bypasses: what has bypassed the proxy, or has been refused.
-        plumbing: how many exchanges were not calls.
         launched_ns: when the data had been reset, and the first program was launched.
         ready_ns: when the application was ready for the test.
         failed_start: after ``finish``, the first program that a fault has left unable to start.
@@ -173,7 +172,6 @@ class SweepAttempt:
         self.has_used_replayed_value = False
         self.has_repeated_action = False
         self.bypasses = set[Bypass]()
-        self.plumbing = 0
         self.launched_ns = 0
         self.ready_ns = 0
         self.ended_ns = 0
@@ -321,7 +319,7 @@ class SweepAttempt:
             if self.router.lost is not None:  # while no retry can arrive
                 await self.observer.end_test()
             self.study.end_gap()
-            self.plumbing = await self.application.proxies.catch_up()
+            await self.application.proxies.catch_up()
             self.ended_ns = self.traffic.time_ns()
             if failure is not None:
                 kind, text = failure

@@ -67,7 +67,6 @@ class AttemptTrace:
     paused_calls: Sequence[Observed] = ()
     choices: Sequence[RaceChoice] = ()
     bypasses: Collection[Bypass] = ()
-    plumbing: int = 0
     passive_calls: Collection[Name] = ()
     killed: Collection[str] = ()
     test_s: float = 0.0
@@ -96,7 +95,6 @@ class AttemptTrace:
             paused_calls=attempt.study.paused_calls,
             choices=attempt.router.choices,
             bypasses=attempt.bypasses,
-            plumbing=attempt.plumbing,
             passive_calls=attempt.passivity.violations,
             killed=attempt.programs.killed,
             test_s=(attempt.traffic.time_ns() - attempt.ready_ns) / 1e9,

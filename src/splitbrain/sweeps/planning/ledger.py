@@ -85,13 +85,11 @@ class CallLedger:
     Attributes:
         entries: the rows of the table of calls against faults. Their positions never change.
         recorded: the call at each point that gets faults.
-        plumbing: the most exchanges in one attempt that certainly had no effect, such as logins.
     """
 
     def __init__(self) -> None:
         self.entries: list[CallEntry] = []
         self.recorded: dict[CallPoint, Observed] = {}
-        self.plumbing = 0
         self._rows = defaultdict[CallPoint, list[int]](list)
         self._tallies: dict[tuple[Name, str, Treatment], CallEntry] = {}
 

@@ -188,7 +188,6 @@ class SweepTrials:
         self.bypasses.add(trace.bypasses)
         self.findings.killed.update(trace.killed)
         self.findings.limits.update(trace.limits)
-        ledger.plumbing = max(ledger.plumbing, trace.plumbing)
         if self.first_calls is not None:
             self.first_calls.compare(trace.all_calls)
         if not trace.schedule.is_startup:

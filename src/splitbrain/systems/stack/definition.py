@@ -8,7 +8,7 @@ import math
 import os
 import re
 import signal
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -190,6 +190,9 @@ def _problems(name: str, service: object, services: Mapping[str, Service]) -> It
     if name in _RESERVED:
         yield "this name is reserved for a target or a placeholder. Choose another one"
     for argument, command in (("command", service.command), ("setup", service.setup)):
+        if not isinstance(command, Iterable):
+            yield f"invalid {argument}: expected a string or a list of words, not {command!r}"
+            return
         try:
             words_of(command)
         except ValueError as error:
