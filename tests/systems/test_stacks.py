@@ -79,6 +79,7 @@ def started(result, fault):
         ({"command": "x", "after": ["job"]}, "job after job"),
         ({"command": "x", "after": ["lgo"]}, "service 'job'.*'lgo'"),
         ({"command": "x", "after": "log"}, "service 'job': after must be a list"),
+        ({"command": "x", "setup": None}, "service 'job': invalid setup"),
         ({"command": "x {lgo}"}, "service 'job': unknown placeholder 'lgo'"),
         ({"command": "x", "setup": "y {log.prot}"}, "service 'job'.*log.port"),
         ({"command": "x {job}"}, "job does not use {port}"),

@@ -182,7 +182,6 @@ class SweepTrials:
             self._names.add(trace.schedule, trace.all_calls)
             if trace.schedule != NO_FAULTS:  # the recordings are compared together
                 has_old_names = self.learn_random_names()
-        ledger = self.plan.ledger
         if trace.result == "passed":
             self.keep_outcome(trace)
         self.bypasses.add(trace.bypasses)
