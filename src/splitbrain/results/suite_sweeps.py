@@ -56,7 +56,10 @@ class SiteFailure(msgspec.Struct, frozen=True, kw_only=True):
     """A test that has gone wrong in every repetition of a fault.
 
     Attributes:
-        path: the file, relative to the project. ``line``, ``function`` and ``source`` locate the call.
+        path: the file of the call site, relative to the project.
+        line: its number.
+        function: the qualified name of its function.
+        source: its text.
         fault: the name of the fault.
         call: the server and the signature of the call that got the fault.
         kind: that signature without Redis's keys.
@@ -67,7 +70,8 @@ class SiteFailure(msgspec.Struct, frozen=True, kw_only=True):
         callers: the function and the text of each of those lines.
         test: the ID of the test.
         harm: ``state`` means that the test has passed, but has left other data than usual.
-        text: one line about the harm. ``details`` has pytest's report, or the further differences.
+        text: one line about the harm.
+        details: pytest's report, or the further differences.
         command: repeats the fault in that test.
     """
 

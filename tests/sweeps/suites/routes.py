@@ -133,6 +133,29 @@ def view():
     return response
 
 
+def rejecting_view():
+    try:
+        client.set("key", "1")
+    except redis.RedisError:
+        return types.SimpleNamespace(status_code=400)
+    return types.SimpleNamespace(status_code=200)
+
+
+def quoting_view():
+    try:
+        client.set("key", "1")
+    except redis.RedisError as error:
+        body = f"/list?error={error}".replace(" ", "+").encode()
+        return types.SimpleNamespace(status_code=200, body=body)
+    return types.SimpleNamespace(status_code=200)
+
+
+def failed_login():
+    with contextlib.suppress(redis.RedisError):
+        client.set("key", "1")  # failed
+    return types.SimpleNamespace(status_code=401)
+
+
 def unprotected_view():
     client.set("key", "1")  # failed
 

@@ -70,6 +70,12 @@ def test_status_that_the_test_ignores():
     assert response.body["id"] == 1
 
 
+@pytest.mark.parametrize("view", ["rejecting_view", "quoting_view", "failed_login"])
+def test_status_below_500(view):
+    getattr(routes, view)()
+    assert routes.client.exists("key")
+
+
 def test_write_in_an_assertion():
     assert routes.in_an_assertion()
     assert routes.client.exists("key")

@@ -183,7 +183,11 @@ def _is_reported(job: Job, trial: Trial, usual: Reaction) -> bool:
         return False
     has_run_twice = job.fault == "lost-reply" and job.target.is_write and trial.is_repeated
     has_status = trial.reaction.has_server_error and not usual.has_server_error
-    has_given_up = trial.ending.has_given_up or has_status
+    # After a read, such a status may be a wrong answer, such as "not found".
+    is_rejected = (
+        job.target.is_write and trial.reaction.has_rejection and not usual.has_rejection
+    )
+    has_given_up = trial.ending.has_given_up or has_status or is_rejected
     if trial.ending.outcome == "reported" or (has_given_up and not has_run_twice):
         return True
     if trial.reaction.has_reached_test:

@@ -16,6 +16,7 @@ import traceback
 from collections.abc import Callable, Iterable, Iterator
 from types import FrameType, TracebackType
 from typing import Any, Final
+from urllib.parse import unquote_plus
 
 from splitbrain.sweeps.suite.messages import Reaction
 from splitbrain.sweeps.suite.project import Origin, Project
@@ -33,6 +34,7 @@ _MISTAKES: Final = (
 """Such an exception is a bug, even if it occurs while a driver's error is being handled."""
 _SERVER_ERROR: Final = re.compile(r"(?=.*\b50[0-4]\b).*\b(20[0-4]|30[1-8])\b")
 """Matches the first line of an assertion that compares such an HTTP status with a successful one."""
+_PHRASE: Final = re.compile(r"[A-Za-z]+(?: [A-Za-z]+){2,}")
 _CONTAINERS: Final = (list, tuple, set, frozenset)
 _CHILD_EXIT: Final = subprocess.Popen._handle_exitstatus.__code__  # type: ignore[attr-defined]
 
@@ -218,14 +220,23 @@ class Reactions:
         """Examine a value that a frame returns, if it goes to a test or to a library that it uses."""
         caller = frame.f_back
         is_for_test = caller is not None and caller.f_trace == self._trace_test
-        status = _status_of(value) if is_for_test and self._has("has_reached_project") else None
+        status = _status_of(value) if is_for_test else None
         if status is None:
+            return
+        is_rejection = 400 <= status < 500
+        if is_rejection and not self._has_fault:
+            self._note("has_rejection")
+        if not self._has("has_reached_project"):
             return
         if self._has("has_test_continued"):
             self._has_later_server_error |= status >= 500 and not self._has("has_server_error")
-        else:  # the last response counts
-            self._note("has_server_error", status >= 500)
-            self._note("has_success", status < 400)
+            return
+        # The last response counts.
+        is_error = status >= 500 or _has_message(value, self._first_error)
+        self._note("has_server_error", is_error)
+        self._note("has_success", status < 400 and not is_error)
+        if self._has_fault:
+            self._note("has_rejection", is_rejection)
 
     def _is_callback(self, frame: FrameType) -> bool:
         return self._includes_project(traceback.walk_stack(frame))
@@ -235,6 +246,18 @@ class Reactions:
 
     def _origin(self, frame: FrameType) -> Origin:
         return self._project.origin(frame.f_code.co_filename)
+
+
+def _has_message(response: object, error: BaseException | None) -> bool:
+    """Whether the body of a response quotes the longest phrase of an error, perhaps in a URL."""
+    phrase = max(_PHRASE.findall(str(error).partition("\n")[0]), key=len, default="")
+    if not phrase:
+        return False
+    for value in getattr(response, "__dict__", {}).values():
+        for part in value if type(value) is list else (value,):
+            if type(part) is bytes and phrase in unquote_plus(part.decode("latin-1")):
+                return True
+    return False
 
 
 def _is_failure(value: object) -> bool:
