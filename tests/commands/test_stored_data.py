@@ -331,6 +331,13 @@ def test_a_finding_of_a_suite_is_accepted_as_it_was(succeed):
     assert [*read_known(Path("new.toml"))] == [read_known(KNOWN)[1]]
 
 
+@pytest.mark.usefixtures("without_plugins")
+def test_a_finding_of_a_suite_without_a_record_must_be_found_again_for_verify(invoke):
+    result = invoke("verify", "shop-order")
+    assert result.exit_code == 2
+    assert "Run the sweep again" in result.output
+
+
 @pytest.mark.processes
 @pytest.mark.skipif(not find_program("redis-server"), reason="redis-server is not installed")
 def test_a_known_finding_of_a_suite_recurs_and_is_still_accepted():

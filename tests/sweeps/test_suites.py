@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.errors import RequestError
+from splitbrain.results.stored_sweeps import site_finding
 from splitbrain.substrates.tools.procfs import find_program
 from splitbrain.sweeps.suite.expected import environment_of, servers_of
 from tests.sweeps.test_diffs import git
@@ -67,7 +68,7 @@ def test_each_bug_is_one_finding_at_its_line_and_can_be_repeated_and_accepted(pr
     selection = ["jobs_tests.py", "-k", "not hang and not flaky", "--splitbrain-depth=writes"]
     sweep = ["pytest", *selection, "--splitbrain-sweep", "redis"]
     assert execute(project, *sweep).returncode == 1
-    record = latest(project)
+    record, sweep_directory = latest(project), (project / "store/latest").resolve()
     expected = marked_lines(project / "jobs.py")
     assert harms(record) == {line: harm for line, harm in expected.items() if harm != "hung"}
     counts = record["counts"]
@@ -86,6 +87,7 @@ def test_each_bug_is_one_finding_at_its_line_and_can_be_repeated_and_accepted(pr
     repetition = execute(project, *command)
     assert repetition.returncode == 1
     assert "assert 3 == 2" in repetition.stdout
+    assert site_finding("jobs-push", project / "store")[0] == sweep_directory
     assert execute(project, "splitbrain", "known", "jobs-push").returncode == 0
     assert execute(project, *command).returncode == 0
 
@@ -326,9 +328,10 @@ print("migrated", file=open("migrations", "a"))
 redis.Redis().set("schema", 1)
 """
 MIGRATED_TEST = """
-import shop
+import uuid, pytest, shop
 
-def test_cache():
+@pytest.mark.parametrize("name", [uuid.uuid4().hex])  # differs between sessions
+def test_cache(name):
     assert shop.client.get("schema")
     if not shop.client.exists("cache"):
         shop.put("cache")

@@ -151,25 +151,32 @@ class _Format(msgspec.Struct):
 
 class _Findings(msgspec.Struct):
     findings: tuple[SiteFinding, ...] = ()
+    is_repetition: bool = False
 
 
 def site_finding(argument: str, store: Path) -> tuple[Path, SiteFinding] | None:
-    """Return the directory and the finding for ``SWEEP_DIRECTORY/ID``, or the latest with an ID."""
+    """Return the directory and the finding for ``SWEEP_DIRECTORY/ID``, or the latest with an ID.
+
+    A repeat command shows only a part of a finding, so any other sweep is preferred.
+    """
     named = Path(argument)
     if argument == named.name:
         # Until 123e83cb, sweeps of existing tests had their own directory and file.
         paths = [*store.glob(f"sweep/2*/{SWEEP_FILE}"), *store.glob("suite/2*/suite.json")]
     else:
-        paths = [named.parent / SWEEP_FILE] if is_sweep(named.parent) else []
+        paths = [named.parent / SWEEP_FILE]
+    repeated = None
     for path in sorted(paths, key=lambda each: each.parent.name, reverse=True):
         try:
             record = decode_record(path.read_bytes(), _Findings)
-        except (OSError, msgspec.DecodeError) as error:
-            raise MalformedFile(path, None, str(error)) from error
+        except (OSError, msgspec.DecodeError):  # the argument may also name a hunt's finding
+            continue
         for finding in record.findings:
-            if finding.id == named.name:
+            if finding.id == named.name and not record.is_repetition:
                 return path.parent, finding
-    return None
+            if finding.id == named.name:
+                repeated = repeated or (path.parent, finding)
+    return repeated
 
 
 def sweep_result(record: SweepRecord, directory: Path) -> StoredResult:

@@ -226,6 +226,7 @@ class SweepRecord(msgspec.Struct, frozen=True, kw_only=True):
         findings: the failures at those sites.
         counts: the numbers of its tests, call sites and faults that the verdict states.
         doubt: why its verdict would be unknown if it had no new findings, or "".
+        is_repetition: whether a repeat command has limited it to one fault at one site.
         failure: the number of the attempt that the verdict describes, if any.
         repeat_command: the command that repeats only that attempt.
         command: that command without the flags that select an attempt. Older sweeps have none.
@@ -254,6 +255,7 @@ class SweepRecord(msgspec.Struct, frozen=True, kw_only=True):
     findings: tuple[SiteFinding, ...] = ()
     counts: dict[str, int] = {}
     doubt: str = ""
+    is_repetition: bool = False
     failure: int | None = None
     repeat_command: str = ""
     command: str = ""

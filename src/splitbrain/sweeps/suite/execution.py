@@ -93,6 +93,7 @@ class SuiteSweep:
             name=request.name,
             faults=FAULTS,
             depth="writes" if request.scope.is_writes_only else "calls",
+            is_repetition=bool(request.scope.only),
             working_directory=str(request.command.directory),
             recorded_by=current_build(),
         )

@@ -101,6 +101,7 @@ class SuiteRunner:
         self._executor = Executor(servers, SweepSettings())
         self._process: TestProcess | None = None
         self._collection = Collection({}, {})
+        self._first_tests: list[str] = []
         self._sandbox = inside.current()
         self._is_idle = True
         self._needs_fixtures = False
@@ -112,6 +113,7 @@ class SuiteRunner:
         self._sandbox.layers.keep()
         self._executor.open(directory)
         self._start()
+        self._first_tests = list(self._collection.tests)
         return self._collection
 
     def close(self) -> None:
@@ -218,7 +220,7 @@ class SuiteRunner:
         earlier_refusals = events.refusals
         trial = Trial()
         self._is_idle = False
-        process.send(order)
+        process.send(order._replace(test=self._current_id(order.test)))
         try:
             message = self._receive(_FIXTURES_S)
             if not isinstance(message, Ending):
@@ -243,6 +245,15 @@ class SuiteRunner:
             self.end_session()
         self._executor.stop()
         return trial
+
+    def _current_id(self, test: str) -> str:
+        """A test with random parameters has another ID in each session, but the same position."""
+        tests = self._collection.tests
+        if test in tests or len(tests) != len(self._first_tests):
+            return test
+        other = list(tests)[self._first_tests.index(test)]
+        is_same_function = other.partition("[")[0] == test.partition("[")[0]
+        return other if is_same_function else test
 
     def _await_body(self, process: TestProcess, trial: Trial, limit_s: float) -> None:
         """Set the trial's ending if the body does not return."""
