@@ -3,6 +3,7 @@
 import json
 import os
 import sys
+import time
 from urllib.parse import urlsplit
 
 EMAIL = "ann@example.com"
@@ -13,6 +14,8 @@ def postgres(url, is_right):
     """Debit an account in a partition. The wrong version loses a concurrent debit."""
     import psycopg
 
+    while time.process_time() < 1.2:  # a race must not take a slow start for a wait
+        pass
     with psycopg.connect(url) as db:
         lock = "FOR UPDATE" if is_right else ""
         (body,) = db.execute(f"SELECT body FROM accounts {lock}").fetchone()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 import time
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
@@ -64,6 +65,15 @@ def with_descendants(pids: Iterable[int]) -> set[int]:
     for pid in family:  # the loop also visits those that it appends
         family += children.pop(pid, ())
     return set(family)
+
+
+def children_of(thread: threading.Thread) -> set[int]:
+    """Return the processes that a thread of this process has started."""
+    try:
+        text = Path(f"/proc/self/task/{thread.native_id}/children").read_text()
+    except OSError:  # the thread has ended
+        return set()
+    return set(map(int, text.split()))
 
 
 def _children() -> dict[int, list[int]]:

@@ -177,8 +177,7 @@ class Sweep:
             letter: threading.Thread(target=perform, args=(letter, action), daemon=True)
             for letter, action in zip(string.ascii_uppercase, actions, strict=False)
         }
-        starters = {letter: thread.start for letter, thread in threads.items()}
-        race = attempt.router.new_race(starters, len(attempt.actions))
+        race = attempt.router.new_race(threads, len(attempt.actions))
         self._loop.run(attempt.begin_action())
         self._loop.run(attempt.router.run_race(race))
         self._loop.run(attempt.end_action())

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import threading
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
@@ -19,7 +20,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from splitbrain.nemesis.triggers.call_points import Name
-from splitbrain.sweeps.applications.application import SweptApplication
+from splitbrain.sweeps.applications.application import SweptApplication, are_busy
+from splitbrain.sweeps.applications.probing import children_of, with_descendants
 from splitbrain.sweeps.calls import CLIENT, Observed, RaceChoice
 from splitbrain.sweeps.observing.traffic import AttemptTraffic
 
@@ -43,6 +45,7 @@ class _Actor:
     """
 
     letter: str
+    thread: threading.Thread
     steps: deque[tuple[Observed | None, Callable[[], None]]]
     calls: set[Observed] = field(default_factory=set)
     has_started: bool = False
@@ -61,7 +64,7 @@ class Race:
     """One call of ``Sweep.race``.
 
     Args:
-        starters: start each request in a thread, by its letter.
+        threads: that of each request, by its letter. The race starts them.
         order: the letters to choose, for all races of the attempt. After them, a request continues
             for as long as it can.
         choices: the choices that the attempt has made, to which this race adds its own.
@@ -72,7 +75,7 @@ class Race:
         self,
         application: SweptApplication,
         traffic: AttemptTraffic,
-        starters: dict[str, Callable[[], None]],
+        threads: dict[str, threading.Thread],
         order: str,
         choices: list[RaceChoice],
         *,
@@ -84,7 +87,8 @@ class Race:
         self._order = order
         self._choices = choices
         self._actors = {
-            letter: _Actor(letter, deque([(None, start)])) for letter, start in starters.items()
+            letter: _Actor(letter, thread, deque([(None, thread.start)]))
+            for letter, thread in threads.items()
         }
         self._current: _Actor | None = None
         self._repeats = Counter[Name]()
@@ -228,13 +232,19 @@ class Race:
             wait_s = progress_s + (_LOCK_WAIT_S if servers else hidden_wait_s) - now_s
             if wait_s > 0:
                 await self._await_change(wait_s)
-            elif now_s < began_s + _BUSY_MAX_S and await self._application.is_busy(
-                servers or self._application.programs
-            ):
+            elif now_s < began_s + _BUSY_MAX_S and await self._is_working(actor, servers):
                 progress_s = time.monotonic()
             elif actor.calls == calls:
                 actor.is_blocked = not (actor.steps or actor.is_done)
                 return
+
+    async def _is_working(self, actor: _Actor, servers: set[str]) -> bool:
+        """Whether a request computes instead of waiting, as a command does while it starts."""
+        if servers:
+            return await self._application.is_busy(servers)
+        if await are_busy(with_descendants(children_of(actor.thread))):
+            return True
+        return await self._application.is_busy(self._application.programs)
 
     async def _await_change(self, timeout_s: float) -> None:
         self._changed.clear()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from threading import Thread
 
 from splitbrain.nemesis.triggers.call_points import BEFORE, CallPoint
 from splitbrain.substrates.proxy import CONNECT, HeldCall
@@ -105,15 +106,15 @@ class CallRouter:
         holds_all = self.race is not None or (is_choosing and may_act)
         self._triggers.update(steps, may_act=may_act, holds_all=holds_all, lost=self.lost)
 
-    def new_race(self, starters: dict[str, Callable[[], None]], action: int) -> Race:
+    def new_race(self, threads: dict[str, Thread], action: int) -> Race:
         """Return the race for the action with this number."""
         application, traffic = self._application, self._traffic
         _, order, control = self._request.schedule
         if control is None or control.kind != "double":
-            return Race(application, traffic, starters, order, self.choices)
+            return Race(application, traffic, threads, order, self.choices)
         if control.action != action:  # the order belongs to the double submission
-            return Race(application, traffic, starters, "", [])
-        return Race(application, traffic, starters, order, self.choices, orders_files=True)
+            return Race(application, traffic, threads, "", [])
+        return Race(application, traffic, threads, order, self.choices, orders_files=True)
 
     async def run_race(self, race: Race) -> None:
         self.race = race

@@ -15,12 +15,11 @@ import sysconfig
 import threading
 import traceback
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from types import FrameType
 from typing import Final
 
 from splitbrain.substrates.tools import procfs
-from splitbrain.sweeps.applications.probing import with_descendants
+from splitbrain.sweeps.applications.probing import children_of, with_descendants
 
 _GRACE_S: Final = 30.0
 _GRACE_SHARE: Final = 0.1
@@ -47,14 +46,14 @@ class AttemptWork:
     def __init__(self) -> None:
         self._thread = threading.current_thread()
         self._old_threads = set(threading.enumerate())
-        self._old_children = _children_of(self._thread)
+        self._old_children = children_of(self._thread)
 
     def _threads(self) -> list[threading.Thread]:
         new = [each for each in threading.enumerate() if each not in self._old_threads]
         return [*new, self._thread]
 
     def processes(self) -> list[procfs.Process]:
-        children = set[int]().union(*map(_children_of, self._threads())) - self._old_children
+        children = set[int]().union(*map(children_of, self._threads())) - self._old_children
         return list(filter(None, map(procfs.read_process, with_descendants(children))))
 
     def positions(self) -> list[str]:
@@ -66,14 +65,6 @@ def kill_all(processes: list[procfs.Process]) -> None:
     for process in processes:
         with contextlib.suppress(PermissionError):
             procfs.send_signal(process.pid, process.start, signal.SIGKILL)
-
-
-def _children_of(thread: threading.Thread) -> set[int]:
-    try:
-        text = Path(f"/proc/self/task/{thread.native_id}/children").read_text()
-    except OSError:  # the thread has ended
-        return set()
-    return set(map(int, text.split()))
 
 
 def _frames_of(thread: threading.Thread) -> Iterator[tuple[FrameType, int]]:
