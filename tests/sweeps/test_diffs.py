@@ -14,6 +14,7 @@ pytestmark = pytest.mark.skipif(not shutil.which("git"), reason="git is not inst
 
 FILES = {
     "src/shop/orders.py": """\
+from shop import DELAY as WAIT
 from shop.errors import Guard, is_temporary
 
 TRIES = 1
@@ -21,6 +22,10 @@ TRIES = 1
 def pay():
     for _ in range(TRIES):
         db.call("pay")
+        back_off()
+
+def back_off():
+    sleep(WAIT)
 
 @atomic
 def ship():
@@ -42,6 +47,9 @@ class Guard:
     def __exit__(self, *_):
         return None
 """,
+    "src/shop/__init__.py": "from .limits import _SECONDS as DELAY\n",
+    "src/shop/limits.py": "_SECONDS = 1\n",
+    ".gitignore": "local.py\n",
     "settings.py": "ATOMIC_REQUESTS = True\n",
     "README": "A shop\n",
 }
@@ -95,6 +103,8 @@ def touched(root):
         ("orders", "TRIES = 1", "TRIES = 1\ndb.retry_forever()", CALLS),
         ("orders", "TRIES = 1", "TRIES = 1\ndb.retries = 3", CALLS),
         ("orders", "TRIES = 1", "TRIES = (", CALLS),
+        ("orders", "class Cart", "ship = retrying(ship)\nclass Cart", {"ship"}),
+        ("limits", "= 1", "= 2", {"pay"}),
         ("errors", "return False", "return True", {"clear"}),
         ("errors", "return None", "return True", {"ship"}),
     ],
@@ -123,7 +133,7 @@ def test_the_digest_follows_the_code_but_not_the_results(root):
     digests = [repository.digest()]
     (root / "junit.xml").write_text("results")
     assert repository.digest() == digests[0]
-    for name, text in [("README", "new"), ("new.py", "a = 1"), ("new.py", "a = 2")]:
+    for name, text in [("README", "new"), ("new.py", "a = 1"), ("local.py", "a = 2")]:
         (root / name).write_text(text)
         digests.append(repository.digest())
     assert len(set(digests)) == 4

@@ -135,7 +135,7 @@ def test_a_bug_is_found_by_any_route_and_giving_up_is_none(project):
     execute(project, "pytest", *selection, "--splitbrain-sweep=redis")
     record = latest(project)
     assert harms(record) == marked_lines(project / "routes.py")
-    assert record["counts"]["write_sites_covered"] == record["counts"]["write_sites"] == 25
+    assert record["counts"]["write_sites_covered"] == record["counts"]["write_sites"] == 27
     details = "\n".join(record["details"])
     assert "1 that libraries make" in details
     assert "caller is unknown" not in details

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-import shlex
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -46,7 +45,6 @@ class _Arguments(NamedTuple):
     servers_directory: str
     migration: str
     root: str
-    name: str
     argv: list[str]
     configuration: list[str]
     store: str
@@ -132,7 +130,6 @@ def _launch(config: pytest.Config, store: Path) -> int:
         servers_directory=str(servers_directory),
         migration=options.splitbrain_migrate or config.getini("splitbrain_migrate"),
         root=str(root_of(config.rootpath)),
-        name=shlex.join(["pytest", *arguments_of(config)]),
         argv=session_argv(arguments_of(config)),
         configuration=[*configuration, f"--splitbrain-sweep={options.splitbrain_sweep}"],
         store=os.path.relpath(store) if is_below else str(store),
@@ -206,7 +203,7 @@ def _sweep(arguments: _Arguments) -> int:
     if arguments.migration:
         servers.migration = Migration(arguments.migration, 60 * minutes)
     request = SuiteRequest(
-        name=arguments.name,
+        name=f"the tests of {Path(arguments.root).name}",
         servers=servers,
         command=CopyCommand(arguments.argv, Path.cwd(), dict(os.environ)),
         configuration=arguments.configuration,

@@ -207,7 +207,7 @@ class SweepRecord(msgspec.Struct, frozen=True, kw_only=True):
     """The contents of sweep.json.
 
     Attributes:
-        name: the ID of the pytest test, the command of ``--act``, or the arguments for existing tests.
+        name: the ID of the pytest test, the command of ``--act``, or the project of existing tests.
         verdict: None while the sweep is running, or if it was killed.
         reason: for an unknown verdict, a fixed name such as ``budget``.
         sentence: the first line of the verdict.

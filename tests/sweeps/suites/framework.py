@@ -1,5 +1,6 @@
 """Stands for a web framework. The tests install it, so that it counts as a library."""
 
+import contextlib
 import threading
 
 
@@ -17,3 +18,17 @@ def serve_in_background(client):
     thread = threading.Thread(target=store_session)
     thread.start()
     thread.join()
+
+
+def follow(view, target):
+    """A test client that follows a redirect."""
+    view()
+    return target()
+
+
+def quietly(function):
+    def wrapper():
+        with contextlib.suppress(Exception):
+            function()
+
+    return wrapper

@@ -6,6 +6,7 @@ import subprocess
 import types
 from concurrent.futures import ThreadPoolExecutor
 
+import framework
 import redis
 import redis.asyncio
 from asgiref.sync import sync_to_async
@@ -154,6 +155,21 @@ def failed_login():
     with contextlib.suppress(redis.RedisError):
         client.set("key", "1")  # failed
     return types.SimpleNamespace(status_code=401)
+
+
+def redirecting_view():
+    with contextlib.suppress(redis.RedisError):
+        client.set("key", "1")  # failed
+    return types.SimpleNamespace(status_code=302)
+
+
+def item_view():
+    return types.SimpleNamespace(status_code=200 if client.exists("key") else 404)
+
+
+@framework.quietly
+def decorated():
+    client.set("key", "1")  # failed
 
 
 def unprotected_view():

@@ -76,6 +76,16 @@ def test_status_below_500(view):
     assert routes.client.exists("key")
 
 
+def test_redirect_to_a_missing_item():
+    response = framework.follow(routes.redirecting_view, routes.item_view)
+    assert response.status_code == 200
+
+
+def test_decorator_of_a_library():
+    routes.decorated()
+    assert routes.client.exists("key")
+
+
 def test_write_in_an_assertion():
     assert routes.in_an_assertion()
     assert routes.client.exists("key")

@@ -171,15 +171,25 @@ class _CallerFinder:
             return Caller(site, "test" if likelihood.is_in_process else "child", likelihood)
         is_asserted = any(_is_asserting(each) for each in outer if self._origin(each) == "test")
         own_frames = [each for each in outer if self._origin(each) == "project"]
-        guarded = (each for each in own_frames if _has_handler(each.f_code, each.f_lasti))
         return Caller(
             site,
             "assertion" if is_asserted else "project",
             likelihood,
             route=self._lines_of(own_frames),
-            handlers=self._lines_of(guarded),
+            handlers=self._lines_of(self._guarded(outer)),
             is_traced=likelihood.is_in_process and innermost.f_trace is not None,
         )
+
+    def _guarded(self, frames: Stack) -> Iterator[FrameType]:
+        """Yield the project's frames that could catch an error, themselves or in a decorator."""
+        decorated = None
+        for frame in frames:
+            if self._origin(frame) == "project":
+                decorated = frame
+                if _has_handler(frame.f_code, frame.f_lasti):
+                    yield frame
+            elif decorated is not None and self._project.is_decorator(frame):
+                yield decorated
 
     def _lines_of(self, frames: Iterable[FrameType]) -> tuple[Site, ...]:
         """Each line occurs once, so that the depth of a recursion makes no difference."""

@@ -2,13 +2,15 @@
 
 A file consists of *units*, which are the statements of the module and of its classes, such as whole
 functions. A unit is touched if its syntax has changed, or if it uses a name that a changed unit of any
-file defines. A changed unit that defines no name touches its whole file.
+file defines. That use may be indirect, through the other units of its file, or through the imports
+and variables of other files. A changed unit that defines no name touches its whole file.
 """
 
 from __future__ import annotations
 
 import ast
 import warnings
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -22,6 +24,7 @@ _DEFINITIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 class _Unit(NamedTuple):
     """``syntax`` includes the heads of the surrounding classes, but no comment or position."""
 
+    statement: ast.stmt
     syntax: str
     lines: range
     defined: frozenset[str]
@@ -38,6 +41,7 @@ class Changes:
     def __init__(self, root: Path, old_contents: Mapping[Path, bytes]) -> None:
         self._root = root
         self._units: dict[Path, Sequence[_Unit] | None] = {}
+        self._defining: dict[Path, dict[str, list[_Unit]]] = {}
         self._changed: dict[Path, set[str]] = {}
         self._whole_files: set[Path] = set()
         self._names: dict[str, set[Path]] = {}
@@ -77,10 +81,14 @@ class Changes:
     def touch(self, site: Site) -> bool:
         """Whether the changes touch a line. One whose source cannot be found counts as touched."""
         if site not in self._touched:
-            paths = (self._root / parent / site.path for parent in SOURCE_DIRECTORIES)
-            path = next((each for each in paths if each.is_file()), self._root / site.path)
+            path = self._locate(site.path) or self._root / site.path
             self._touched[site] = self._touch(path, site.line)
         return self._touched[site]
+
+    def _locate(self, *names: str, directories: Sequence[Path] = ()) -> Path | None:
+        directories = directories or [self._root / parent for parent in SOURCE_DIRECTORIES]
+        paths = (directory / name for directory in directories for name in names)
+        return next((path for path in paths if path.is_file()), None)
 
     def _touch(self, path: Path, line: int) -> bool:
         units = [unit for unit in self._units_of(path) or () if line in unit.lines]
@@ -90,10 +98,47 @@ class Changes:
         for unit in units:
             if unit.syntax in self._changed.get(path, ()):
                 causes.add(path)
-            for name in unit.used:
+            for name in unit.defined:  # another statement may wrap it
+                causes |= self._names.get(name, set()) & {path}
+            for name in self._dependencies(path, unit):
                 causes |= self._names.get(name, set())
         self._unmatched -= causes
         return bool(causes)
+
+    def _dependencies(self, home: Path, first: _Unit) -> set[str]:
+        """Return the names that a unit uses, also indirectly."""
+        found = set[tuple[Path, str]]()
+        pending = [(home, first)]
+        for path, unit in pending:  # the loop also visits those that it appends
+            uses = [(path, name) for name in unit.used]
+            uses += self._imports(path, unit.statement)
+            for use in set(uses) - found:
+                found.add(use)
+                file, name = use
+                for other in self._definitions(file).get(name, ()):
+                    if file == home or not isinstance(other.statement, _DEFINITIONS):
+                        pending.append((file, other))
+        return {name for _, name in found}
+
+    def _definitions(self, path: Path) -> Mapping[str, Sequence[_Unit]]:
+        if path not in self._defining:
+            self._defining[path] = defaultdict(list)
+            for unit in self._units_of(path) or ():
+                for name in unit.defined:
+                    self._defining[path][name].append(unit)
+        return self._defining[path]
+
+    def _imports(self, path: Path, statement: ast.stmt) -> Iterator[tuple[Path, str]]:
+        """Yield each name that a statement imports from a file of the project, with that file."""
+        for node in ast.walk(statement):
+            if isinstance(node, ast.ImportFrom):
+                module = (node.module or "__init__").replace(".", "/")
+                package = path.parents[node.level - 1 : node.level] if node.level else ()
+                file = self._locate(
+                    f"{module}.py", f"{module}/__init__.py", directories=package
+                )
+                if file is not None:
+                    yield from ((file, alias.name) for alias in node.names)
 
 
 def _parse(content: bytes) -> list[_Unit] | None:
@@ -130,7 +175,7 @@ def _units_in(
                 defined.add(classes[-1].name)
             nodes = (*heads, part)
             used = frozenset(name for node in nodes for name in _used_by(node))
-            yield _Unit("".join(map(ast.dump, nodes)), lines, frozenset(defined), used)
+            yield _Unit(part, "".join(map(ast.dump, nodes)), lines, frozenset(defined), used)
 
 
 def _parts_of(statement: ast.stmt) -> list[ast.stmt]:
@@ -160,3 +205,5 @@ def _used_by(node: ast.AST) -> Iterator[str]:
             yield part.id
         elif isinstance(part, ast.Attribute):
             yield part.attr
+        elif isinstance(part, ast.alias):
+            yield part.name

@@ -187,12 +187,15 @@ def _is_reported(job: Job, trial: Trial, usual: Reaction) -> bool:
     is_rejected = (
         job.target.is_write and trial.reaction.has_rejection and not usual.has_rejection
     )
-    has_given_up = trial.ending.has_given_up or has_status or is_rejected
+    has_given_up = (
+        trial.ending.has_given_up or has_status or is_rejected or trial.reaction.is_quoted
+    )
     if trial.ending.outcome == "reported" or (has_given_up and not has_run_twice):
         return True
     if trial.reaction.has_reached_test:
         return not usual.has_reached_test
-    is_passed_on = trial.reaction.has_left_project and not trial.reaction.has_success
+    is_hidden = trial.reaction.has_success or trial.reaction.is_swallowed
+    is_passed_on = trial.reaction.has_left_project and not is_hidden
     return is_passed_on and not (trial.is_repeated or usual.has_left_project)
 
 

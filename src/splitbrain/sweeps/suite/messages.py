@@ -113,10 +113,10 @@ class Reaction(NamedTuple):
         has_left_project: it has reached a library that the test has called, or a function of a test
             that the project has called, such as a job. Either may lead to a retry.
         has_test_continued: the test has gone on to another line since the fault.
-        has_server_error: the last response that the test got before that has a status of 5xx, or
-            quotes the error.
+        has_server_error: the last response that the test got before that has a status of 5xx.
         has_rejection: it has a status of 4xx. Without a fault, any response of the test counts.
-        has_success: it has neither, so that a handler has swallowed the error.
+        is_quoted: its body has the error's message.
+        has_success: it has a status below 400, so that a handler has swallowed the error.
         is_swallowed: a function of the project has caught it and returned, as if it had succeeded.
         has_returned_to_driver: the driver has called the project, and has got the error back.
         is_logged: it was being handled when a warning or worse was logged.
@@ -128,6 +128,7 @@ class Reaction(NamedTuple):
     has_test_continued: bool = False
     has_server_error: bool = False
     has_rejection: bool = False
+    is_quoted: bool = False
     has_success: bool = False
     is_swallowed: bool = False
     has_returned_to_driver: bool = False

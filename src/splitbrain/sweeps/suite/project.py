@@ -7,7 +7,7 @@ import re
 import sysconfig
 from collections.abc import Collection
 from pathlib import Path
-from types import FrameType
+from types import FrameType, FunctionType
 from typing import Final, Literal
 
 from splitbrain.sweeps.suite.messages import Site
@@ -88,6 +88,19 @@ class Project:
         """Whether an installed package or module is a copy of the project's own."""
         source = name if name.endswith(".py") else f"{name}/__init__.py"
         return any((self._root / parent / source).is_file() for parent in SOURCE_DIRECTORIES)
+
+    def is_decorator(self, frame: FrameType) -> bool:
+        """Whether a frame is that of a library's wrapper around a function of the project."""
+        code = frame.f_code
+        if not code.co_freevars or self.origin(code.co_filename) in ("project", "test"):
+            return False
+        for name in code.co_freevars:
+            value = frame.f_locals.get(name)
+            while type(value) is FunctionType:
+                if self.origin(value.__code__.co_filename) == "project":
+                    return True
+                value = getattr(value, "__wrapped__", None)
+        return False
 
     def is_driver(self, module: str, file: str) -> bool:
         return bool(_DRIVERS.match(module)) and self.origin(file) == "library"

@@ -52,6 +52,7 @@ class Reactions:
         self._later_frames: set[int] = set()
         """The IDs of the project's frames that have begun since the test continued."""
         self._has_later_server_error = False
+        self._is_redirected = False
         self._first_error: BaseException | None = None
         self._catcher: int | None = None
         """The ID of the latest frame of the project that this error has reached, while that runs."""
@@ -117,6 +118,7 @@ class Reactions:
         self._has_fault = has_fault
         self._later_frames.clear()
         self._has_later_server_error = False
+        self._is_redirected = False
         self._first_error = self._catcher = None
 
     def _note_record(self, *arguments: Any, **keywords: Any) -> logging.LogRecord:
@@ -146,19 +148,26 @@ class Reactions:
         if frame.f_code is _CHILD_EXIT and frame.f_locals["sts"]:
             self._note_failed_child(frame)
         origin = self._origin(frame)
-        if origin == "project":
+        is_called_by_test = (
+            frame.f_back is not None and frame.f_back.f_trace == self._trace_test
+        )
+        if origin == "project" or (is_called_by_test and self._is_called_decorator(frame)):
             is_resumed = frame.f_trace is not None
             if self._has("has_test_continued") and not is_resumed:
                 self._later_frames.add(id(frame))
             frame.f_trace_lines = False
             return self._trace_project
         if origin != "test":
-            is_called_by_test = frame.f_back and frame.f_back.f_trace == self._trace_test
             is_loop = frame.f_code.co_filename.startswith(_ASYNCIO)
             if is_loop or not is_called_by_test:
                 return None
             frame.f_trace_lines = False
         return self._trace_test
+
+    def _is_called_decorator(self, frame: FrameType) -> bool:
+        """A decorator of the function that a test calls handles errors on behalf of the project."""
+        is_direct = frame.f_back is not None and self._origin(frame.f_back) == "test"
+        return is_direct and self._project.is_decorator(frame)
 
     def _note_failed_child(self, innermost: FrameType) -> None:
         """A program's exit status takes the place of a driver's error."""
@@ -232,11 +241,13 @@ class Reactions:
             self._has_later_server_error |= status >= 500 and not self._has("has_server_error")
             return
         # The last response counts.
-        is_error = status >= 500 or _has_message(value, self._first_error)
-        self._note("has_server_error", is_error)
-        self._note("has_success", status < 400 and not is_error)
+        self._note("has_server_error", status >= 500)
+        self._note("has_success", status < 400)
         if self._has_fault:
-            self._note("has_rejection", is_rejection)
+            # After a redirect, the request with the fault has succeeded.
+            self._note("has_rejection", is_rejection and not self._is_redirected)
+            self._is_redirected |= 300 <= status < 400
+            self._note("is_quoted", _has_message(value, self._first_error))
 
     def _is_callback(self, frame: FrameType) -> bool:
         return self._includes_project(traceback.walk_stack(frame))

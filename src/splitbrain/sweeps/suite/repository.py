@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import os
 import subprocess
@@ -25,7 +26,7 @@ class Repository:
 
     def old_contents(self, commit: str) -> dict[Path, bytes]:
         """Return each file that differs from a commit, with its contents there if it is Python."""
-        contents = dict.fromkeys(self._untracked_modules(), b"")
+        contents = dict.fromkeys(self._untracked("--exclude-standard", "*.py"), b"")
         # Unlike the other formats, this one omits the files of which only the time has changed.
         listing = self._git(*_DIFF, "--relative", "--numstat", "-z", commit, "--")
         existing = set(self._git("ls-tree", "-r", "--name-only", "-z", commit).split(b"\0"))
@@ -40,17 +41,21 @@ class Repository:
         return contents
 
     def digest(self) -> str:
-        """Identify the contents of the tracked files, and of the untracked Python files."""
+        """Identify the contents of the tracked files, and of all Python and ``.env`` files."""
         digest = hashlib.sha256(self._git("rev-parse", "HEAD^{tree}"))
         digest.update(self._git(*_DIFF, "--binary", "--submodule=diff", "HEAD", "--"))
-        for path in self._untracked_modules():
-            digest.update(os.fsencode(path.relative_to(self.root)) + path.read_bytes())
+        for path in self._untracked("*.py", "*.env"):
+            digest.update(os.fsencode(path.relative_to(self.root)))
+            with contextlib.suppress(PermissionError):  # the tests cannot read it either
+                digest.update(path.read_bytes())
         return digest.hexdigest()
 
-    def _untracked_modules(self) -> list[Path]:
-        listing = self._git("ls-files", "--others", "--exclude-standard", "-z", "--", "*.py")
+    def _untracked(self, *arguments: str) -> list[Path]:
+        """Omit installed packages, even if Git does not ignore them."""
+        packages = ("--exclude=site-packages", "--exclude=node_modules")
+        listing = self._git("ls-files", "--others", "-z", *packages, *arguments)
         paths = (self.root / os.fsdecode(name) for name in listing.split(b"\0"))
-        return [path for path in paths if "site-packages" not in path.parts and path.is_file()]
+        return [path for path in paths if path.is_file()]
 
     def _git(self, *arguments: str) -> bytes:
         try:

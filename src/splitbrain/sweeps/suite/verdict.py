@@ -207,6 +207,9 @@ class SuiteVerdict:
                 yield from (Entry("", text, Form.FULL) for text in _explanation(failure))
             if form == Form.BOTH and (places := finding.places[1:]):
                 yield Entry("", f"also at {_some(places)}", Form.BRIEF)
+            elif form == Form.BOTH and others:
+                further = plural(len(others), "further failure")
+                yield Entry("", f"the report has {further} at this line", Form.BRIEF)
         if len(new) > _LISTED_MAX:
             yield Entry(Label.FINDING, f"and {len(new) - _LISTED_MAX} more", Form.BRIEF)
         if known := [finding.id for finding in self.findings if finding.is_known]:
@@ -330,7 +333,7 @@ def _some(names: Sequence[str]) -> str:
 def _variant_text(target: Target) -> str:
     if target.variant is None:
         handlers = and_list([str(site) for site in target.handlers])
-        return f"inside the try or with statement around {handlers}" if handlers else ""
+        return f"with a handler at {handlers}" if handlers else ""
     if target.variant == "last":
         return "as the last such call of a test"
     return f"called from {', from '.join(map(str, target.variant)) or 'a test'}"
