@@ -42,6 +42,7 @@ class Changes:
         self._root = root
         self._units: dict[Path, Sequence[_Unit] | None] = {}
         self._defining: dict[Path, dict[str, list[_Unit]]] = {}
+        self._used: dict[ast.stmt, set[tuple[Path, str]]] = {}
         self._changed: dict[Path, set[str]] = {}
         self._whole_files: set[Path] = set()
         self._names: dict[str, set[Path]] = {}
@@ -110,15 +111,22 @@ class Changes:
         found = set[tuple[Path, str]]()
         pending = [(home, first)]
         for path, unit in pending:  # the loop also visits those that it appends
-            uses = [(path, name) for name in unit.used]
-            uses += self._imports(path, unit.statement)
-            for use in set(uses) - found:
-                found.add(use)
-                file, name = use
-                for other in self._definitions(file).get(name, ()):
-                    if file == home or not isinstance(other.statement, _DEFINITIONS):
-                        pending.append((file, other))
+            for file, name in self._uses(path, unit) - found:
+                found.add((file, name))
+                others = self._definitions(file).get(name, ())
+                if file != home:
+                    others = [
+                        each for each in others if not isinstance(each.statement, _DEFINITIONS)
+                    ]
+                pending += [(file, other) for other in others]
         return {name for _, name in found}
+
+    def _uses(self, path: Path, unit: _Unit) -> set[tuple[Path, str]]:
+        """Return each name that a unit uses directly, with the file that may define it."""
+        if unit.statement not in self._used:
+            own = {(path, name) for name in unit.used}
+            self._used[unit.statement] = own | set(self._imports(path, unit.statement))
+        return self._used[unit.statement]
 
     def _definitions(self, path: Path) -> Mapping[str, Sequence[_Unit]]:
         if path not in self._defining:
