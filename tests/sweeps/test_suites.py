@@ -135,7 +135,7 @@ def test_a_bug_is_found_by_any_route_and_giving_up_is_none(project):
     execute(project, "pytest", *selection, "--splitbrain-sweep=redis")
     record = latest(project)
     assert harms(record) == marked_lines(project / "routes.py")
-    assert record["counts"]["write_sites_covered"] == record["counts"]["write_sites"] == 27
+    assert record["counts"]["write_sites_covered"] == record["counts"]["write_sites"] == 28
     details = "\n".join(record["details"])
     assert "1 that libraries make" in details
     assert "caller is unknown" not in details
@@ -243,6 +243,15 @@ def test_each_caller_with_a_handler_gets_the_faults_of_a_shared_write(shop):
     done = execute(shop, "pytest", "--splitbrain-sweep=redis", "--splitbrain-depth=writes")
     assert done.returncode == 1
     assert "test_visit failed" in done.stdout
+
+
+@needs_redis
+@pytest.mark.processes
+@pytest.mark.deep
+def test_the_data_of_a_recording_does_not_hide_a_lost_write(shop):
+    (shop / "test_shop.py").write_text(SHOP_TESTS.replace("shop.client.flushall()", "pass"))
+    options = ["--splitbrain-sweep=redis", "--splitbrain-depth=writes"]
+    assert "test_visit failed" in execute(shop, "pytest", *options, "-k", "visit").stdout
 
 
 @needs_redis

@@ -172,6 +172,14 @@ def decorated():
     client.set("key", "1")  # failed
 
 
+def counting_view():
+    try:
+        client.incr("key")
+    except redis.RedisError:
+        return types.SimpleNamespace(status_code=503)
+    return types.SimpleNamespace(status_code=200)
+
+
 def unprotected_view():
     client.set("key", "1")  # failed
 

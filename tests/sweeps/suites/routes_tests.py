@@ -81,6 +81,11 @@ def test_redirect_to_a_missing_item():
     assert response.status_code == 200
 
 
+def test_several_requests_on_one_line():
+    statuses = {routes.counting_view().status_code for _ in range(2)}
+    assert len(statuses) == 1
+
+
 def test_decorator_of_a_library():
     routes.decorated()
     assert routes.client.exists("key")

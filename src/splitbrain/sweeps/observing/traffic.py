@@ -144,7 +144,7 @@ class AttemptTraffic:
     ) -> None:
         self._links = application.links
         self.habits = habits
-        self._began_ns = began_ns
+        self.began_ns = began_ns
         self.is_learning = is_learning
         self.service_of: Mapping[str, str] = {CLIENT: CLIENT, FILES: FILES} | {
             node: name for name, nodes in application.services.items() for node in nodes
@@ -173,7 +173,7 @@ class AttemptTraffic:
 
     def time_ns(self) -> int:
         """Return the time since the attempt began."""
-        return time.monotonic_ns() - self._began_ns
+        return time.monotonic_ns() - self.began_ns
 
     @property
     def is_armed(self) -> bool:
@@ -182,7 +182,7 @@ class AttemptTraffic:
     @property
     def early_calls(self) -> list[Observed]:
         """The calls that were sent before the first action, including those of the startup."""
-        armed_ns = self.armed_s * 1e9 - self._began_ns
+        armed_ns = self.armed_s * 1e9 - self.began_ns
         return [call for call in self.all_calls if call.sent_ns < armed_ns]
 
     def observe(self, held: HeldCall) -> tuple[Observed, list[CallPoint]]:
@@ -220,7 +220,7 @@ class AttemptTraffic:
             is_repeatable=held.is_repeatable,
             request_digests=held.request_digests,
             details=held.details,
-            sent_ns=held.time_ns - self._began_ns,
+            sent_ns=held.time_ns - self.began_ns,
             is_excluded=self.habits.exclusions.includes(name),
         )
         call.is_idle = call.is_poll = self.habits.idle.includes(call)
@@ -261,7 +261,7 @@ class AttemptTraffic:
         call.may_write = held.may_write
         call.reply_digests = held.reply_digests
         call.details = held.details
-        call.replied_ns = held.time_ns - self._began_ns
+        call.replied_ns = held.time_ns - self.began_ns
         call.is_idle = self.habits.idle.includes(call)
         if not self._is_swept(call):
             return []
@@ -286,7 +286,7 @@ class AttemptTraffic:
             return False
         if call.fingerprint in self.habits.unprompted:
             return False
-        sent_s = (self._began_ns + call.sent_ns) / 1e9
+        sent_s = (self.began_ns + call.sent_ns) / 1e9
         if sent_s < self._observed_until.get(call.node, 0):
             return True
         return any(

@@ -118,6 +118,11 @@ class Executor:
         return self._current.attempt.traffic.calls if self._current else ()
 
     @property
+    def began_ns(self) -> int:
+        """The monotonic time from which the times of those calls count."""
+        return self._current.attempt.traffic.began_ns if self._current else 0
+
+    @property
     def change(self) -> StateChange | None:
         """What the current attempt has done to the state, from ``end`` until ``stop``."""
         return self._current.attempt.observer.change if self._current else None

@@ -31,8 +31,11 @@ _CONFIDENCE: Final = 0.98
 
 
 class Observation(NamedTuple):
+    """``may_be_stale`` means that an earlier run may have stored what a lost write would have."""
+
     result: SiteResult
     failure: Failure | None = None
+    may_be_stale: bool = False
 
 
 class Experiments:
@@ -72,9 +75,13 @@ class Experiments:
             return observation
         if trial.ending.outcome == "cut off":
             return Observation("obscured")
-        if job.target.is_write:
-            return self._compare(job, reach)
-        return Observation("passed")
+        if not job.target.is_write:
+            return Observation("passed")
+        observation = self._compare(job, reach)
+        is_dropped = job.fault == "dropped-request" and _is_write_lost(job, trial)
+        if is_dropped and observation.result == "passed" and not self.needs_new_sessions:
+            return Observation("passed", may_be_stale=True)
+        return observation
 
     def _control(self, reach: Reach, *, compares: bool = False) -> Trial:
         """Run a test without a fault, and replace the fixtures or the session if those are broken.

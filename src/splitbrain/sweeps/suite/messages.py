@@ -120,6 +120,7 @@ class Reaction(NamedTuple):
         is_swallowed: a function of the project has caught it and returned, as if it had succeeded.
         has_returned_to_driver: the driver has called the project, and has got the error back.
         is_logged: it was being handled when a warning or worse was logged.
+        responded_ns: the monotonic time at which a response has reached the test itself, or 0.
     """
 
     has_reached_project: bool = False
@@ -133,6 +134,7 @@ class Reaction(NamedTuple):
     is_swallowed: bool = False
     has_returned_to_driver: bool = False
     is_logged: bool = False
+    responded_ns: int = 0
 
     @property
     def has_error(self) -> bool:

@@ -34,6 +34,7 @@ class _Progress(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
     jobs: list[tuple[Job, SiteResult]]
     failures: list[Failure]
     tried: set[tuple[Job, Reach]]
+    stale: list[tuple[Job, Reach]]
     unread: set[str]
 
 
@@ -57,6 +58,7 @@ def save_progress(search: SuiteSearch, path: Path) -> None:
         jobs=list(results.jobs.items()),
         failures=results.failures,
         tried=results.tried,
+        stale=list(results.stale.items()),
         unread=search.experiments.unread,
     )
     write_bytes(path, encode_json(msgspec.to_builtins(progress)))
@@ -76,6 +78,7 @@ def resume(search: SuiteSearch, sweeps: Path, name: str) -> Path | None:
             jobs=dict(progress.jobs),
             failures=progress.failures,
             tried=progress.tried,
+            stale=dict(progress.stale),
         )
         search.experiments.unread = progress.unread
         return path.parent

@@ -12,6 +12,7 @@ import re
 import subprocess
 import sys
 import threading
+import time
 import traceback
 from collections.abc import Callable, Iterable, Iterator
 from types import FrameType, TracebackType
@@ -53,6 +54,7 @@ class Reactions:
         """The IDs of the project's frames that have begun since the test continued."""
         self._has_later_server_error = False
         self._is_redirected = False
+        self._responded_ns = 0
         self._first_error: BaseException | None = None
         self._catcher: int | None = None
         """The ID of the latest frame of the project that this error has reached, while that runs."""
@@ -60,7 +62,9 @@ class Reactions:
         threading.settrace(self._trace_call)
 
     def so_far(self) -> Reaction:
-        return Reaction(*map(bool, self._flags[:]))
+        return Reaction._make(map(bool, self._flags[:]))._replace(
+            responded_ns=self._responded_ns
+        )
 
     def _has(self, field: str) -> bool:
         return bool(self._flags[Reaction._fields.index(field)])
@@ -119,6 +123,7 @@ class Reactions:
         self._later_frames.clear()
         self._has_later_server_error = False
         self._is_redirected = False
+        self._responded_ns = 0
         self._first_error = self._catcher = None
 
     def _note_record(self, *arguments: Any, **keywords: Any) -> logging.LogRecord:
@@ -248,6 +253,9 @@ class Reactions:
             self._note("has_rejection", is_rejection and not self._is_redirected)
             self._is_redirected |= 300 <= status < 400
             self._note("is_quoted", _has_message(value, self._first_error))
+            if caller and self._origin(caller) == "test" and not self._is_callback(caller):
+                self._note("has_test_continued")  # its line may make further requests
+                self._responded_ns = time.monotonic_ns()
 
     def _is_callback(self, frame: FrameType) -> bool:
         return self._includes_project(traceback.walk_stack(frame))

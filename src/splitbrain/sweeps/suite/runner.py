@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -48,6 +49,7 @@ class Trial:
 
     Attributes:
         calls: those of its body, which took ``seconds``. A recording has the caller of each.
+        began_ns: the monotonic time from which the times of those calls count.
         struck: the call that got the fault.
         is_traced: whether an exception from that call would have been observed.
         change: what the body has done to the data, if that was read.
@@ -56,6 +58,7 @@ class Trial:
     ending: Ending = _UNPREPARED
     seconds: float = 0.0
     calls: list[tuple[Observed, Caller | None]] = field(default_factory=list)
+    began_ns: int = 0
     struck: Observed | None = None
     reaction: Reaction = _NO_REACTION
     is_traced: bool = False
@@ -73,12 +76,14 @@ class Trial:
 
     @property
     def is_repeated(self) -> bool:
-        """Whether the request that got the fault was sent again."""
+        """Whether the request that got the fault was sent again, before the test had its response."""
         struck = self.struck
         if struck is None:
             return False
+        responded_ns = self.reaction.responded_ns
+        end_ns = responded_ns - self.began_ns if responded_ns else math.inf
         return any(
-            call.sent_ns > struck.sent_ns
+            struck.sent_ns < call.sent_ns < end_ns
             and (call.name, call.request_digests) == (struck.name, struck.request_digests)
             for call, _ in self.calls
         )
@@ -231,6 +236,7 @@ class SuiteRunner:
             self._is_idle = isinstance(message, Ending)
         self._executor.end(None)
         trial.calls = [(call, None) for call in self._executor.calls]
+        trial.began_ns = self._executor.began_ns
         trial.struck = next((call for call in self._executor.calls if call.fault), None)
         trial.change = self._executor.change
         self.has_faults |= trial.struck is not None

@@ -12,7 +12,7 @@ from operator import itemgetter
 from typing import Final
 
 from splitbrain.results.suite_sweeps import SiteResult
-from splitbrain.sweeps.suite.experiments import Experiments
+from splitbrain.sweeps.suite.experiments import Experiments, Observation
 from splitbrain.sweeps.suite.findings import Failure
 from splitbrain.sweeps.suite.plan import Job, Reach, SuitePlan
 from splitbrain.sweeps.suite.runner import OutOfTime, SuiteRunner
@@ -38,6 +38,7 @@ class SuiteResults:
             ``callless``, ``skipped``, or ``failing`` without faults.
         problems: the failing tests, by their error.
         tried: each job with each test in which it has a result.
+        stale: the lost writes that have passed, but must also do so on empty servers.
     """
 
     tests: dict[str, str] = field(default_factory=dict)
@@ -45,6 +46,7 @@ class SuiteResults:
     jobs: dict[Job, SiteResult] = field(default_factory=dict)
     failures: list[Failure] = field(default_factory=list)
     tried: set[tuple[Job, Reach]] = field(default_factory=set)
+    stale: dict[Job, Reach] = field(default_factory=dict)
 
     @property
     def test_counts(self) -> Counter[str]:
@@ -110,9 +112,16 @@ class SuiteSearch:
         self._sweep_remaining()
 
     def _sweep_remaining(self) -> None:
-        while jobs := self.remaining:  # a failure adds the other callers of its place
-            for job in jobs:
+        while (
+            self.remaining or self.results.stale
+        ):  # a failure adds the other callers of its place
+            for job in self.remaining:
                 self._sweep(job)
+            self.experiments.needs_new_sessions = True
+            for job, reach in list(self.results.stale.items()):
+                self._try_again(job, reach)
+                del self.results.stale[job]
+            self.experiments.needs_new_sessions = False
 
     @property
     def further_tests(self) -> list[tuple[Job, Reach]]:
@@ -128,12 +137,15 @@ class SuiteSearch:
 
     def _sweep_further_tests(self) -> None:
         for job, reach in self.further_tests:
-            if self.results.jobs[job] == "failed":
-                continue
-            self.activity = f"trying {job} in {reach.test}"
-            result = self._try(job, reach)
-            if result in ("failed", "unconfirmed"):
-                self.results.jobs[job] = result
+            if self.results.jobs[job] != "failed":
+                self._try_again(job, reach)
+
+    def _try_again(self, job: Job, reach: Reach) -> None:
+        """A job that has passed keeps that result, unless the test now fails."""
+        self.activity = f"trying {job} in {reach.test}"
+        result = self._try(job, reach).result
+        if result in ("failed", "unconfirmed"):
+            self.results.jobs[job] = result
 
     def _sweep_undecided_writes(self) -> None:
         """A test may write only once to the same data, as when it fills a cache."""
@@ -188,17 +200,19 @@ class SuiteSearch:
             if (job.target.place, job.fault, reach.route) in symptoms:
                 result = "failed"
             elif reach.test not in self.experiments.dependent:
-                own_result = self._try(job, reach)
+                own_result, _, may_be_stale = self._try(job, reach)
+                if may_be_stale:
+                    self.results.stale[job] = reach
                 result = result if own_result == "missed" else own_result
             if result not in ("missed", "obscured", "uncompared"):
                 break
         self.results.jobs[job] = result
         self.plan.finish(job)
 
-    def _try(self, job: Job, reach: Reach) -> SiteResult:
-        result, failure = self.experiments.observe(job, reach)
+    def _try(self, job: Job, reach: Reach) -> Observation:
+        observation = self.experiments.observe(job, reach)
         self.results.tried.add((job, reach))
-        if failure is not None:
-            self.results.failures.append(failure)
-            self._on_failure(failure)
-        return result
+        if observation.failure is not None:
+            self.results.failures.append(observation.failure)
+            self._on_failure(observation.failure)
+        return observation
