@@ -275,6 +275,7 @@ def test_a_diff_selects_the_callers_that_it_touches_and_has_a_report(shop):
     done = execute(shop, *sweep)
     assert (done.returncode, latest(shop)["findings"]) == (1, [finding])
     assert "this includes the results of" in done.stdout
+    assert "touch no call site" not in done.stdout
     (shop / "shop.py").write_text(SHOP)
     done = execute(shop, *sweep)
     assert done.returncode == 0

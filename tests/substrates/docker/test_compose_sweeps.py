@@ -202,7 +202,7 @@ def test_a_graceful_stop_uses_the_keys_of_the_service(tool, keys, exit_code, evi
 
 def objects(tool):
     """Return the Docker objects of the sweeps in a test's results directory."""
-    sweeps = (*tool.store.glob("sweep/*"), *tool.store.glob("suite/*"))
+    sweeps = tool.store.glob("sweep/*")
     prefixes = tuple(f"splitbrain-sweep-{it.name}-" for it in sweeps)
     api, filters = tool.client.api, {"label": RUN}
     found = (
@@ -244,6 +244,11 @@ def test_existing_tests_use_the_servers_of_a_compose_file(shop):
     queue = {"build": "redis", "command": "redis-server --protected-mode no"}
     (shop.directory / "override.yaml").write_text(json.dumps({"services": {"queue": queue}}))
     selection = ["jobs_tests.py", "-k", "push", "--splitbrain-sweep=compose.yaml,override.yaml"]
+    (shop.directory / "migrate.py").write_text("import redis\nredis.Redis(db=1).set('a', 1)")
+    (shop.directory / "conftest.py").write_text(
+        "import redis\nassert redis.Redis(db=1).get('a')"
+    )
+    selection.append(f"--splitbrain-migrate={sys.executable} migrate.py")
     done = subprocess.run(
         [sys.executable, "-m", "pytest", *selection],
         cwd=shop.directory,

@@ -79,6 +79,10 @@ class Changes:
         """The changed files that have touched none of the lines so far."""
         return sorted(str(path.relative_to(self._root)) for path in self._unmatched)
 
+    def keep_unmatched(self, names: Sequence[str]) -> None:
+        """Continue from the ``unmatched`` of an earlier sweep."""
+        self._unmatched &= {self._root / name for name in names}
+
     def touch(self, site: Site) -> bool:
         """Whether the changes touch a line. One whose source cannot be found counts as touched."""
         if site not in self._touched:

@@ -22,7 +22,7 @@ from splitbrain.sweeps.suite.search import SuiteResults, SuiteSearch
 
 
 class _Progress(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The attributes of ``SuitePlan`` and ``SuiteResults``. JSON cannot have their keys."""
+    """The state of a ``SuiteSearch``. Most mappings are pairs, because their keys are not strings."""
 
     reaches: list[tuple[Target, list[Reach]]]
     planned: list[tuple[Job, bool]]
@@ -36,6 +36,7 @@ class _Progress(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
     tried: set[tuple[Job, Reach]]
     stale: list[tuple[Job, Reach]]
     unread: set[str]
+    unmatched: list[str]
 
 
 def progress_file(conditions: Sequence[object]) -> str:
@@ -46,7 +47,7 @@ def progress_file(conditions: Sequence[object]) -> str:
 
 
 def save_progress(search: SuiteSearch, path: Path) -> None:
-    plan, results = search.plan, search.results
+    plan, results, changes = search.plan, search.results, search.scope.changes
     progress = _Progress(
         reaches=list(plan.reaches.items()),
         planned=list(plan.jobs.items()),
@@ -60,6 +61,7 @@ def save_progress(search: SuiteSearch, path: Path) -> None:
         tried=results.tried,
         stale=list(results.stale.items()),
         unread=search.experiments.unread,
+        unmatched=changes.unmatched if changes else [],
     )
     write_bytes(path, encode_json(msgspec.to_builtins(progress)))
 
@@ -81,6 +83,8 @@ def resume(search: SuiteSearch, sweeps: Path, name: str) -> Path | None:
             stale=dict(progress.stale),
         )
         search.experiments.unread = progress.unread
+        if search.scope.changes is not None:
+            search.scope.changes.keep_unmatched(progress.unmatched)
         return path.parent
     return None
 
