@@ -103,6 +103,7 @@ runs:
           ${{ runner.temp }}/splitbrain-store/hunt
           ${{ runner.temp }}/splitbrain-store/*/2*/report.html
           ${{ runner.temp }}/splitbrain-store/sweep/2*/sweep.json
+          ${{ runner.temp }}/splitbrain-store/sweep/2*/logs
           ${{ runner.temp }}/splitbrain-store/sweep/2*/runs
           !${{ runner.temp }}/splitbrain-store/**/postmortem/**
         if-no-files-found: warn

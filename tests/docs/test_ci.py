@@ -257,7 +257,7 @@ def test_action_runs_the_documented_sweep_and_uploads_its_failure(runner: Path) 
     )
     junit = runner / "splitbrain-junit.xml"
     assert (runner / "output").read_text() == f"junit={junit}\nexit-code=1\n"
-    assert artifact(runner) == [junit.name, "report.html", "sweep.json", "runs"]
+    assert artifact(runner) == [junit.name, "report.html", "sweep.json", "logs", "runs"]
 
 
 @pytest.mark.processes
@@ -278,7 +278,13 @@ def test_canceled_sweep_leaves_no_process(runner: Path, kind: str) -> None:
         done = run_action_step(runner, RUN, command="sweep", args=args)
     assert done.returncode == {"INT": 3, "KILL": 137}[kind], done.stdout + done.stderr
     if kind == "INT":
-        assert artifact(runner) == ["splitbrain-junit.xml", "report.html", "sweep.json", "runs"]
+        assert artifact(runner) == [
+            "splitbrain-junit.xml",
+            "report.html",
+            "sweep.json",
+            "logs",
+            "runs",
+        ]
     assert run_action_step(runner, "Clean up").returncode == 0
     command_line = Path("/proc", (runner / "pid").read_text().strip(), "cmdline")
     assert not command_line.exists() or not command_line.read_text()
