@@ -10,6 +10,7 @@ from splitbrain.nemesis.triggers.call_points import Name
 from splitbrain.sweeps.calls import CLIENT, Observed
 from splitbrain.sweeps.observing.exclusions import Exclusions
 from splitbrain.sweeps.planning.gaps import BypassTally
+from splitbrain.sweeps.suite.experiments import Observation
 from splitbrain.sweeps.suite.findings import findings_of
 from splitbrain.sweeps.suite.messages import Caller, Ending, Likelihood, Reaction, Site
 from splitbrain.sweeps.suite.progress import resume, save_progress
@@ -159,3 +160,16 @@ def test_the_shards_together_test_each_site_once(shards):
         ids += [finding.id for finding in part.findings]
     assert sorted(tested, key=lambda site: site.place) == whole.sites()
     assert sorted(ids) == [finding.id for finding in whole.findings]
+
+
+@pytest.mark.parametrize("result", ["missed", "obscured", "uncompared"])
+def test_a_lost_write_that_passes_only_on_old_data_is_not_survived(result, monkeypatch):
+    search = search_of(ScriptedRunner({1: "passed"}), only=["dropped-request at shop.py:1"])
+
+    def observe(job, reach):
+        if search.experiments.needs_new_sessions:
+            return Observation(result)
+        return Observation("passed", may_be_stale=True)
+
+    monkeypatch.setattr(search.experiments, "observe", observe)
+    assert sweep(search, [1]).headline()[0] == "unknown"

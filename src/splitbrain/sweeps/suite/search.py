@@ -112,14 +112,14 @@ class SuiteSearch:
         self._sweep_remaining()
 
     def _sweep_remaining(self) -> None:
-        while (
-            self.remaining or self.results.stale
-        ):  # a failure adds the other callers of its place
+        """A failure adds the other callers of its place, so new jobs can appear."""
+        while self.remaining or self.results.stale:
             for job in self.remaining:
                 self._sweep(job)
             self.experiments.needs_new_sessions = True
             for job, reach in list(self.results.stale.items()):
-                self._try_again(job, reach)
+                self.activity = f"trying {job} on empty servers"
+                self.results.jobs[job] = self._try(job, reach).result
                 del self.results.stale[job]
             self.experiments.needs_new_sessions = False
 
@@ -137,15 +137,12 @@ class SuiteSearch:
 
     def _sweep_further_tests(self) -> None:
         for job, reach in self.further_tests:
-            if self.results.jobs[job] != "failed":
-                self._try_again(job, reach)
-
-    def _try_again(self, job: Job, reach: Reach) -> None:
-        """A job that has passed keeps that result, unless the test now fails."""
-        self.activity = f"trying {job} in {reach.test}"
-        result = self._try(job, reach).result
-        if result in ("failed", "unconfirmed"):
-            self.results.jobs[job] = result
+            if self.results.jobs[job] == "failed":
+                continue
+            self.activity = f"trying {job} in {reach.test}"
+            result = self._try(job, reach).result
+            if result in ("failed", "unconfirmed"):
+                self.results.jobs[job] = result
 
     def _sweep_undecided_writes(self) -> None:
         """A test may write only once to the same data, as when it fills a cache."""
