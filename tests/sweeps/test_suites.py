@@ -171,6 +171,19 @@ def notify():
     return thread
 """
 SWALLOWING_SHOP = SHOP.replace("suppress()", "suppress(redis.RedisError)")
+DECORATED_SHOP = f"""{SHOP}
+@contextlib.contextmanager
+def ignoring_errors():
+    with contextlib.suppress(redis.RedisError):
+        yield
+
+@ignoring_errors()
+def count_visit():
+    put("visited")
+
+def save_order():
+    put("order")
+"""
 SHOP_TESTS = """
 import time, pytest, shop, splitbrain as sb
 
@@ -235,7 +248,9 @@ def test_a_known_finding_covers_only_its_own_callers(shop):
 @needs_redis
 @pytest.mark.processes
 @pytest.mark.deep
-def test_each_caller_with_a_handler_gets_the_faults_of_a_shared_write(shop):
+@pytest.mark.parametrize("source", [SHOP, DECORATED_SHOP], ids=["with", "decorator"])
+def test_each_caller_with_a_handler_gets_the_faults_of_a_shared_write(shop, source):
+    (shop / "shop.py").write_text(source)
     slower_visit = SHOP_TESTS.replace(
         "shop.count_visit()", "time.sleep(0.5); shop.count_visit()"
     )
@@ -296,8 +311,25 @@ def test_verify_follows_a_finding_through_edits(shop):
         SWALLOWING_SHOP.replace('put("order")', 'client.set("order", 1)')
     )
     assert execute(shop, "splitbrain", "verify", sweep / "shop-put").returncode == 1
+    (shop / "shop.py").write_text(SHOP.replace('put("order")', "pass"))  # its test always fails
+    assert execute(shop, "splitbrain", "verify", sweep).returncode == 3
     (shop / "shop.py").write_text(SHOP)
     assert execute(shop, "splitbrain", "verify", sweep).returncode == 0
+
+
+@needs_redis
+@pytest.mark.processes
+@pytest.mark.deep
+@pytest.mark.skipif(not shutil.which("git"), reason="git is not installed")
+def test_resuming_does_not_forget_a_refused_connection(shop):
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        call = f"socket.socket().connect_ex({other.getsockname()})"
+        (shop / "test_other.py").write_text(f"import socket\ndef test_other():\n    {call}\n")
+        for arguments in (["init", "-b", "main"], ["add", "."], ["commit", "-m", "Begin"]):
+            git(shop, *arguments)
+        sweep = ["pytest", "--splitbrain-sweep=redis", "--splitbrain-resume"]
+        for _ in range(2):
+            assert execute(shop, *sweep, "-k", "order or other").returncode == 3
 
 
 COUNTER = """

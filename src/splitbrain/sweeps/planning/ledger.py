@@ -28,7 +28,7 @@ class CallEntry:
     Attributes:
         is_optional: whether it is absent from some attempts, so that a fault may miss it.
         is_parallel: whether only parallel attempts have made it, so that load may be its cause.
-        is_mid_run: whether it follows several consecutive writes to its file, and precedes another.
+        is_minor: whether it gets no faults at the first depth, like a write in the middle of a series.
         depth: the shallowest depth at which it gets a fault.
         order: the order of a race, if it occurs only in that one.
         has_fault: whether the test has passed with a fault at it.
@@ -39,7 +39,7 @@ class CallEntry:
     origin: CallOrigin = CallOrigin.TEST
     is_optional: bool = False
     is_parallel: bool = False
-    is_mid_run: bool = False
+    is_minor: bool = False
     depth: int = FULL
     order: str = ""
     count: int = 1

@@ -267,7 +267,7 @@ class SweepPlan:
         self._redundant_kills |= file_kills.redundant_kills(recordings)
         self.targets.followed = decisions.followed_messages(recordings[-1])
         for entry in select_calls(recordings, self._settings.occurrences):
-            self._add_entry(entry)
+            self.add_entry(entry)
         self._recorded_names |= {call.name for call in calls}
         self._recorded_kinds |= {call.kind for call in calls}
         self._recorded |= {point for call in calls for point in (call.before, call.after)}
@@ -292,7 +292,7 @@ class SweepPlan:
         kind = given_up.fault, given_up.point.name.callee
         for schedule in self.remaining:
             if any((step.fault, step.point.name.callee) == kind for step in schedule.steps):
-                self._remove(schedule)
+                self.remove(schedule)
         others = [fault for fault in self._settings.faults if fault != given_up.fault]
         for entry in self.ledger.open_entries:
             if entry.call.name.callee == kind[1] and not (
@@ -313,14 +313,14 @@ class SweepPlan:
         for call in calls:
             if call.needs_fault and not self.ledger.rows_at(call.point):
                 entry = CallEntry(call, origin=CallOrigin.FIRST_ATTEMPT, is_optional=True)
-                self._add_entry(entry)
+                self.add_entry(entry)
 
     def add_startups(self, startups: Sequence[Recording]) -> None:
         """Plan the faults at the calls and connections with which the programs start."""
         self._redundant_kills |= file_kills.redundant_kills(startups)
         for entry in select_startup_calls(startups, self._settings.occurrences):
             self._startup_kinds.add(entry.call.kind)
-            self._add_entry(entry)
+            self.add_entry(entry)
 
     def add_late_writes(self, calls: Recording) -> None:
         """Plan the faults of a startup at the writes that only an extended one includes."""
@@ -328,7 +328,7 @@ class SweepPlan:
             entry.origin = CallOrigin.LATE_STARTUP
             entry.is_optional = True
             self._startup_kinds.add(entry.call.kind)
-            self._add_entry(entry)
+            self.add_entry(entry)
 
     def account(
         self, schedule: AttemptSchedule, calls: Sequence[Observed], *, is_parallel: bool = False
@@ -380,7 +380,7 @@ class SweepPlan:
             is_parallel=is_parallel,
             order=schedule.order,
         )
-        self._add_entry(entry)
+        self.add_entry(entry)
         return None
 
     def _rule_out_load(self, entry: CallEntry) -> None:
@@ -414,9 +414,9 @@ class SweepPlan:
     def _withdraw(self, entry: CallEntry) -> None:
         for schedule in self.remaining:
             if self.ledger.targets_of(schedule) == [entry]:
-                self._remove(schedule)
+                self.remove(schedule)
 
-    def _remove(self, schedule: AttemptSchedule) -> None:
+    def remove(self, schedule: AttemptSchedule) -> None:
         self._queues[self.depth_of(schedule)].pop(schedule, None)
         self.growth.added.pop(schedule, None)
 
@@ -435,7 +435,7 @@ class SweepPlan:
         causes: dict[AttemptSchedule, None] = {}
         for schedule in self._positions:
             if schedule.steps and schedule.steps[-1].point in renamed:
-                self._remove(schedule)
+                self.remove(schedule)
                 causes[schedule._replace(steps=schedule.steps[:-1])] = None
         return [schedule for schedule in causes if schedule in self]
 
@@ -580,28 +580,31 @@ class SweepPlan:
         self._positions[schedule] = position
         self.put_back(schedule)
 
-    def _add_entry(self, entry: CallEntry) -> None:
-        """Plan the faults at a call. ``account`` counts one that gets none."""
+    def add_entry(self, entry: CallEntry) -> list[AttemptSchedule]:
+        """Plan the faults at a call, and return them. ``account`` counts a call that gets none."""
         call = entry.call
         if not entry.treatment.gets_faults:
             self._skipped[call.point] = entry.treatment
-            return
+            return []
         if self.scope_reason(call):
-            return
+            return []
         self.ledger.enter(entry)
-        self._add_faults(entry)
+        return self._add_faults(entry)
 
-    def _add_faults(self, entry: CallEntry) -> None:
+    def _add_faults(self, entry: CallEntry) -> list[AttemptSchedule]:
         call = entry.call
         steps = self._steps(entry)
         step_depths = depths.depths_of(steps, call, early_kills=self._early_kills)
-        if entry.is_mid_run:
+        if entry.is_minor:
             step_depths = [max(depth, depths.CALLS) for depth in step_depths]
         entry.depth = min(step_depths, default=depths.FULL)
+        schedules = []
         for step, depth in zip(steps, step_depths, strict=True):
             tie = int(call.has_effect) if call.is_startup else _urgency(step.fault, call)
             position = Position(depth, _rank(step.fault, call), tie, call.is_idle)
-            self._push(AttemptSchedule((step,), entry.order), position)
+            schedules.append(AttemptSchedule((step,), entry.order))
+            self._push(schedules[-1], position)
+        return schedules
 
     def _steps(self, entry: CallEntry, faults: Iterable[str] = ()) -> list[FaultStep]:
         points = entry.points

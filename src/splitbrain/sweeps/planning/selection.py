@@ -46,7 +46,7 @@ def select_calls(recordings: Sequence[Recording], occurrences: int) -> list[Call
             )
             is_optional = decisions.may_be_absent(call, is_in_all_recordings=is_in_all)
             entry = CallEntry(call, decisions.in_test(call, known), is_optional=is_optional)
-            entry.is_mid_run = call in in_runs
+            entry.is_minor = call in in_runs
             if point not in entries or _thrift(entry) <= _thrift(entries[point]):
                 entries[point] = entry
     return list(entries.values())

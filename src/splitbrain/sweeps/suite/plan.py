@@ -1,4 +1,8 @@
-"""Chooses the faults of a test suite, and the test in which each one strikes. It does no I/O."""
+"""Names the calls of a test suite after their call sites, and enters them in a ``SweepPlan``.
+
+That chooses their faults, depths and order, as for any sweep. This module adds the tests in which
+each fault can strike. It does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -8,14 +12,22 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, Literal, NamedTuple
 
-from splitbrain.sweeps.calls import CLIENT, Observed
-from splitbrain.sweeps.planning import decisions
+from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, CallPoint, Name
+from splitbrain.sweeps.calls import CLIENT, AttemptSchedule, Observed
+from splitbrain.sweeps.planning.depths import WRITES
+from splitbrain.sweeps.planning.ledger import CallEntry
+from splitbrain.sweeps.planning.plan import SweepPlan
+from splitbrain.sweeps.settings import SweepSettings
 from splitbrain.sweeps.suite.messages import Caller, Site
 
-_RESETS: Final = ("lost-reply", "dropped-request")
-FAULTS: Final = (*_RESETS, "deadlock", "serialization-failure", "read-only")
+FAULTS: Final = (
+    "lost-reply",
+    "dropped-request",
+    "deadlock",
+    "serialization-failure",
+    "read-only",
+)
 """The faults that take no time, so that the timers of a test do not expire."""
-_TARGETS: Final = decisions.FaultTargets(unkillable={CLIENT})
 _REACHES_MAX: Final = 21
 _REDIS_COMMAND: Final = re.compile(r"(?:^|\[|, )([A-Z][A-Z_.]+)")
 
@@ -72,13 +84,18 @@ class Job(NamedTuple):
     target: Target
     fault: str
 
-    @property
-    def is_urgent(self) -> bool:
-        """Whether it belongs to the depth ``writes``."""
-        return self.target.is_main_write and self.fault in _RESETS
-
     def __str__(self) -> str:
         return f"{self.fault} at {self.target.place.site}"
+
+
+class Sighting(NamedTuple):
+    """A call at a target, with the attributes of ``Observed`` that determine its faults."""
+
+    target: Target
+    protocol: str
+    writes: bool
+    outcome: str
+    errors: tuple[str, ...]
 
 
 class SuitePlan:
@@ -89,7 +106,7 @@ class SuitePlan:
 
     Attributes:
         reaches: the quickest tests of each target, in that order.
-        jobs: whether each is still to be done.
+        sightings: the distinct calls that have been planned, in their order.
         excluded: the reason for each target that has been left out in some test.
         omitted: the number of calls that get no faults, by the role of their caller, or ``unknown``.
         unknown_writes: a test for each kind of write whose caller is unknown.
@@ -98,10 +115,15 @@ class SuitePlan:
     def __init__(self, exclusion: Callable[[Caller], str]) -> None:
         self._exclusion = exclusion
         self.reaches: dict[Target, list[Reach]] = {}
-        self.jobs: dict[Job, bool] = {}
+        self.sightings: dict[Sighting, None] = {}
         self.excluded: dict[Target, str] = {}
         self.omitted = Counter[str]()
         self.unknown_writes: dict[str, str] = {}
+        self._plan = SweepPlan(SweepSettings(faults=FAULTS), (), {CLIENT})
+        self._points: dict[Target, CallPoint] = {}
+        self._targets_at_line = Counter[tuple[Site, bool]]()
+        self._jobs: dict[AttemptSchedule, Job] = {}
+        self._schedules: dict[Job, AttemptSchedule] = {}
         self._attempts: set[tuple[Place, str, Reach]] = set()
 
     def add(
@@ -136,33 +158,56 @@ class SuitePlan:
             reaches = self.reaches.setdefault(target, [])
             bisect.insort(reaches, reach)
             del reaches[_REACHES_MAX:]
-            for fault in FAULTS:
-                if decisions.can_strike(fault, call, _TARGETS):
-                    self.jobs.setdefault(Job(target, fault), True)
+            sighting = Sighting(target, call.protocol, call.writes, call.outcome, call.errors)
+            if sighting not in self.sightings:
+                self.enter(sighting)
         if reached:
             return "swept"
         return "unselected" if has_excluded_call else "callless"
 
+    def enter(self, sighting: Sighting) -> None:
+        """Plan the faults at a call. The further targets of a line count as its repetitions."""
+        target = sighting.target
+        self.sightings[sighting] = None
+        if target not in self._points:
+            site, server, command = target.place
+            self._targets_at_line[site, target.is_write] += 1
+            name = Name(f"{site} ({len(self._points)})", server, command)
+            occurrence = self._targets_at_line[site, target.is_write]
+            self._points[target] = CallPoint(BEFORE, name, "", occurrence)
+        before = self._points[target]
+        call = Observed(
+            name=before.name,
+            node=CLIENT,
+            target=before.name.callee,
+            protocol=sighting.protocol,
+            writes=sighting.writes and target.is_write,
+            may_write=target.is_write,
+            outcome=sighting.outcome,
+            errors=sighting.errors,
+            sent_ns=0,
+            before=before,
+            after=before._replace(side=AFTER),
+        )
+        entry = CallEntry(call, is_minor=target.variant is not None)
+        for schedule in self._plan.add_entry(entry):
+            job = Job(target, schedule.steps[0].fault)
+            self._jobs[schedule], self._schedules[job] = job, schedule
+
+    def is_urgent(self, job: Job) -> bool:
+        """Whether it belongs to the depth ``writes``."""
+        return self._plan.depth_of(self._schedules[job]) == WRITES
+
     def remaining(self) -> Iterator[Job]:
-        """Yield the jobs at writes first. Each line gets a fault before any gets it again."""
-        counts = Counter[tuple[Site, str, bool]]()
-        ranks = {}
-        for job, is_open in self.jobs.items():
-            target = job.target
-            line = target.place.site, job.fault, target.is_write
-            counts[line] += 1
-            if is_open:
-                is_variant = target.variant is not None
-                urgency = not job.is_urgent, not target.is_write, is_variant, counts[line] > 1
-                ranks[job] = *urgency, FAULTS.index(job.fault), self.reaches[target][0].seconds
+        """Yield the jobs in their order, without the variants that would repeat an attempt."""
         attempts = set(self._attempts)
-        for job in sorted(ranks, key=ranks.__getitem__):
+        for job in map(self._jobs.__getitem__, self._plan.remaining):
             if job.target.variant is None or self._attempt_of(job) not in attempts:
                 attempts.add(self._attempt_of(job))
                 yield job
 
     def finish(self, job: Job) -> None:
-        self.jobs[job] = False
+        self._plan.remove(self._schedules[job])
         self._attempts.add(self._attempt_of(job))
 
     def _attempt_of(self, job: Job) -> tuple[Place, str, Reach]:

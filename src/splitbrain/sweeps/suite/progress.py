@@ -17,7 +17,7 @@ from splitbrain.results.json_encoding import encode_json
 from splitbrain.results.runs import write_bytes
 from splitbrain.results.suite_sweeps import SiteResult
 from splitbrain.sweeps.suite.findings import Failure
-from splitbrain.sweeps.suite.plan import Job, Reach, SuitePlan, Target
+from splitbrain.sweeps.suite.plan import Job, Reach, Sighting, SuitePlan, Target
 from splitbrain.sweeps.suite.search import SuiteResults, SuiteSearch
 
 
@@ -25,7 +25,7 @@ class _Progress(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
     """The state of a ``SuiteSearch``. Most mappings are pairs, because their keys are not strings."""
 
     reaches: list[tuple[Target, list[Reach]]]
-    planned: list[tuple[Job, bool]]
+    sightings: list[Sighting]
     excluded: list[tuple[Target, str]]
     omitted: dict[str, int]
     unknown_writes: dict[str, str]
@@ -50,7 +50,7 @@ def save_progress(search: SuiteSearch, path: Path) -> None:
     plan, results, changes = search.plan, search.results, search.scope.changes
     progress = _Progress(
         reaches=list(plan.reaches.items()),
-        planned=list(plan.jobs.items()),
+        sightings=list(plan.sightings),
         excluded=list(plan.excluded.items()),
         omitted=plan.omitted,
         unknown_writes=plan.unknown_writes,
@@ -91,10 +91,10 @@ def resume(search: SuiteSearch, sweeps: Path, name: str) -> Path | None:
 
 def _restore_plan(plan: SuitePlan, progress: _Progress) -> None:
     plan.reaches = dict(progress.reaches)
-    plan.jobs = dict(progress.planned)
     plan.excluded = dict(progress.excluded)
     plan.omitted.update(progress.omitted)
     plan.unknown_writes = progress.unknown_writes
-    for job, is_open in progress.planned:
-        if not is_open:
-            plan.finish(job)
+    for sighting in progress.sightings:
+        plan.enter(sighting)
+    for job, _ in progress.jobs:
+        plan.finish(job)

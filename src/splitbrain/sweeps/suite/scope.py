@@ -30,10 +30,10 @@ class Scope:
     shard: tuple[int, int] = (1, 1)
     changes: Changes | None = None
 
-    def includes(self, job: Job) -> bool:
+    def includes(self, job: Job, *, is_urgent: bool) -> bool:
         if self.only:
             return str(job) in self.only
-        return job.is_urgent or not self.is_writes_only
+        return is_urgent or not self.is_writes_only
 
     def exclusion(self, caller: Caller) -> str:
         """Return why the calls of this code get no faults, or "" if they do."""

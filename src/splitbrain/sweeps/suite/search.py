@@ -88,7 +88,8 @@ class SuiteSearch:
         return [
             job
             for job in self.plan.remaining()
-            if self.scope.includes(job) or (job.target.place, job.fault) in failed
+            if self.scope.includes(job, is_urgent=self.plan.is_urgent(job))
+            or (job.target.place, job.fault) in failed
         ]
 
     def run(self, tests: Sequence[str], deadline_s: float) -> None:
@@ -101,7 +102,7 @@ class SuiteSearch:
                 self._sweep_quick_writes_for(turn_s)
             turn_s *= 2
         for job in self.remaining:
-            if job.is_urgent:
+            if self.plan.is_urgent(job):
                 self._sweep(job)
         if self._slow:
             self._record_for(self._slow, math.inf)
@@ -129,7 +130,7 @@ class SuiteSearch:
         pairs = [
             (position, job, reach)
             for job, result in self.results.jobs.items()
-            if job.is_urgent and result == "passed"
+            if self.plan.is_urgent(job) and result == "passed"
             for position, reach in enumerate(self.plan.reaches[job.target])
             if (job, reach) not in self.results.tried
         ]
@@ -183,7 +184,7 @@ class SuiteSearch:
         end_s = time.monotonic() + duration_s
         for job in self.remaining:
             is_quick = self.plan.reaches[job.target][0].seconds < _QUICK_S
-            if job.is_urgent and is_quick and time.monotonic() < end_s:
+            if self.plan.is_urgent(job) and is_quick and time.monotonic() < end_s:
                 self._sweep(job)
 
     def _sweep(self, job: Job) -> None:
