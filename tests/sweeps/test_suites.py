@@ -332,6 +332,34 @@ def test_resuming_does_not_forget_a_refused_connection(shop):
             assert execute(shop, *sweep, "-k", "order or other").returncode == 3
 
 
+CLOSING_SHOP = f"""{SHOP}
+def close():
+    try:
+        raise TimeoutError
+    except TimeoutError:
+        pass
+"""
+CLOSING_TEST = """
+import shop
+
+def test_order():
+    try:
+        shop.put("order")
+    finally:
+        shop.close()
+"""
+
+
+@needs_redis
+@pytest.mark.processes
+@pytest.mark.deep
+def test_a_cleanup_that_catches_its_own_exception_has_not_swallowed_the_error(shop):
+    (shop / "shop.py").write_text(CLOSING_SHOP)
+    (shop / "test_shop.py").write_text(CLOSING_TEST)
+    done = execute(shop, "pytest", "--splitbrain-sweep=redis", "--splitbrain-depth=writes")
+    assert done.returncode == 0
+
+
 COUNTER = """
 import shop
 

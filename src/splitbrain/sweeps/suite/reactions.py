@@ -58,6 +58,8 @@ class Reactions:
         self._first_error: BaseException | None = None
         self._catcher: int | None = None
         """The ID of the latest frame of the project that this error has reached, while that runs."""
+        self._cleanups: set[int] = set()
+        """The IDs of the frames that have begun while a caller was handling this error."""
         # Python 3.11 cannot begin to trace a thread that is already running.
         threading.settrace(self._trace_call)
 
@@ -121,6 +123,7 @@ class Reactions:
         self._flags[:] = bytes(len(self._flags))
         self._has_fault = has_fault
         self._later_frames.clear()
+        self._cleanups.clear()
         self._has_later_server_error = False
         self._is_redirected = False
         self._responded_ns = 0
@@ -160,6 +163,8 @@ class Reactions:
             is_resumed = frame.f_trace is not None
             if self._has("has_test_continued") and not is_resumed:
                 self._later_frames.add(id(frame))
+            if self._first_error is not None and not is_resumed:
+                self._note_beginning(frame)
             frame.f_trace_lines = False
             return self._trace_project
         if origin != "test":
@@ -168,6 +173,18 @@ class Reactions:
                 return None
             frame.f_trace_lines = False
         return self._trace_test
+
+    def _note_beginning(self, frame: FrameType) -> None:
+        """A cleanup cannot swallow the error, although its own exceptions have that as their context."""
+        handled = sys.exception()
+        if handled is not None and self._stems_from_fault(handled):
+            self._cleanups.add(id(frame))
+        else:
+            self._cleanups.discard(id(frame))
+
+    def _stems_from_fault(self, error: BaseException) -> bool:
+        causes = _with_causes(error, is_last=self._is_from_driver)
+        return any(cause is self._first_error for cause in causes)
 
     def _is_called_decorator(self, frame: FrameType) -> bool:
         """A decorator of the function that a test calls handles errors on behalf of the project."""
@@ -196,10 +213,10 @@ class Reactions:
 
     def _note_error(self, frame: FrameType, error: BaseException) -> None:
         """Follow the fault's own error, which the project may also keep and raise later."""
-        causes = _with_causes(error, is_last=self._is_from_driver)
         if self._first_error is None:
+            causes = _with_causes(error, is_last=self._is_from_driver)
             self._first_error = next(filter(self._is_from_driver, causes), error)
-        if any(cause is self._first_error for cause in causes):
+        if self._stems_from_fault(error) and id(frame) not in self._cleanups:
             self._catcher = id(frame)
             self._note("is_swallowed", False)
             self._note("has_returned_to_driver", False)
