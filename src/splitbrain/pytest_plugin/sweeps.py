@@ -40,6 +40,7 @@ from splitbrain.pytest_plugin.second_session import arguments_of
 from splitbrain.results.sweep_summary import warnings_of
 from splitbrain.results.sweeps import SweepRecord, sweep_text
 from splitbrain.results.verdict_layout import Form
+from splitbrain.sweeps.applications.clock import real_time_s
 from splitbrain.sweeps.calls import AttemptSchedule
 from splitbrain.sweeps.execution import Sweeper
 from splitbrain.sweeps.replay import (
@@ -93,6 +94,7 @@ class SweptTest:
         self._item = attempts.item
         self._limit = attempts.limit
         self._runs = attempts.runs
+        self._began_s = real_time_s()
         self._sweeper: Sweeper | None = None
         self._is_worker, self._neighbors, _ = surroundings
         self._display = SweepDisplay(
@@ -274,8 +276,8 @@ class SweptTest:
         item, run = self._item, ending.run
         call = pytest.CallInfo.from_call(lambda: _conclude(ending), "call")
         call.start = sweep.start
-        call.stop = sweep.stop
-        call.duration = sweep.duration
+        call.duration = real_time_s() - self._began_s
+        call.stop = call.start + call.duration
         is_expectable = ending.action == "pass" or ending.cause is not None
         with nullcontext() if is_expectable else without_xfail(item):
             report: pytest.TestReport = item.ihook.pytest_runtest_makereport(

@@ -14,14 +14,18 @@ from splitbrain.checkers.restating import statement_of
 from splitbrain.checkers.runs.attempts import (
     ACT,
     BEFORE_ACTION,
+    CHECK,
     DURING_STARTUP,
     FAILED_CHECK,
+    STALLED,
+    TOO_EARLY,
     UNHEALTHY,
 )
 from splitbrain.checkers.verdict import INVALID, VALID, Result
 from splitbrain.history.history import History
+from splitbrain.history.op import Op
 from splitbrain.results.call_effects import CallEffect
-from splitbrain.results.text import and_list, plural, shorten, visible, with_verdict
+from splitbrain.results.text import and_list, plural, shorten, span, visible, with_verdict
 from splitbrain.results.verdict_layout import Entry, Form, Label, lay_out
 
 WORKLOAD: Final = "sweep attempt"
@@ -154,6 +158,10 @@ def _detail_lines(result: Result, history: History) -> list[str]:
             lines.append(f"{name} raised {(op.error or '').splitlines()[0]}")
         elif op.f.removeprefix("start-") in _WITH_EVIDENCE:
             lines += [proof["observed"] for proof in op.value.get("proof", ())]
+        elif op.f == STALLED:
+            lines.append(op.value["text"])
+        elif op.f == CHECK and op.type != "invoke":
+            lines += _timing_lines(result, op)
         elif op.f == UNHEALTHY:
             node = op.value["node"]
             if op.value.get("down"):
@@ -169,6 +177,17 @@ def _detail_lines(result: Result, history: History) -> list[str]:
             failure = history[anomaly.ops[0]]
             lines += (failure.error or "").splitlines()[:_LINES_MAX]
     return lines
+
+
+def _timing_lines(result: Result, check: Op) -> list[str]:
+    """A failure that came too early is no anomaly, so nothing else quotes it."""
+    if result.reason == TOO_EARLY:
+        return (check.error or "").splitlines()[:_LINES_MAX]
+    if late_s := check.value.get("late_s"):
+        return [
+            f"the check passed until the application worked again, after {span(late_s * 1e9)}"
+        ]
+    return []
 
 
 class _Restart(NamedTuple):

@@ -152,7 +152,7 @@ def span(duration_ns: float) -> str:
             digits = 0 if unit == "µs" or abs(scaled) >= 100 else 1 if abs(scaled) >= 10 else 2
             return f"{scaled:.{digits}f} {unit}"
     minutes, seconds = divmod(round(duration_ns / 1e9), 60)
-    return f"{minutes} min {seconds} s"
+    return f"{minutes} min {seconds} s" if seconds else f"{minutes} min"
 
 
 def with_verdict(headline: str, verdict: str) -> str:

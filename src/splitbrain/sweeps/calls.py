@@ -210,6 +210,7 @@ class Observed:
         is_startup: whether the startup of a program caused it, before the test.
         is_excluded: whether the setting ``exclude`` selects it.
         is_in_action: whether an action was running when it was sent or answered.
+        is_background: whether a program has made it while it was handling no request.
         follows_fault: whether a fault had struck before it ended.
         is_withdrawn: whether a shutdown has ended its caller or its server while the request was held.
         actor: the letter of the racing request that caused it.
@@ -241,6 +242,7 @@ class Observed:
     is_startup: bool = False
     is_excluded: bool = False
     is_in_action: bool = False
+    is_background: bool = False
     follows_fault: bool = False
     fault: str = ""
     is_withdrawn: bool = False

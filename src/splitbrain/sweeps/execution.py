@@ -393,6 +393,7 @@ class Sweeper:
         trials = self._trials
         if trials.only is None:
             trials.plan.announce()
+            self._meter.look_ahead_s = trials.habits.timing.look_ahead_s
             estimate = Estimate(trials, self._meter, self._neighbors)
             trials.findings.estimate = list(estimate.remarks(self._records.elapsed_s))
             lines = full_lines(trials.findings.estimate)
@@ -424,7 +425,9 @@ class Sweeper:
             self._traced_attempts = len(self._records.attempts)
         schedule = self._next.schedule
         if schedule == NO_FAULTS:
-            self._activity = "recording"
+            self._activity = (
+                "looking ahead without faults" if self._next.look_ahead_s else "recording"
+            )
         else:
             verb = "repeating" if self._next.is_repetition else "trying"
             self._activity = f"{verb} {schedule.texts[-1]}"
@@ -488,7 +491,7 @@ class Sweeper:
         if trace is not None:
             self._add_own_attempt(trace)
             if trace.schedule == NO_FAULTS:
-                self._meter.add(trace.times)
+                self._meter.add(trace.times, is_skipped=self._application.clock.is_started)
                 self._fixed_ports.append(ports)
         return trace
 
@@ -573,6 +576,7 @@ class Sweeper:
         services = self._application.services.items()
         owners = {name for name, nodes in services if programs.intersection(nodes)}
         findings.killable = owners - self._application.protected
+        findings.timing = trials.habits.timing
         findings.has_programs = bool(owners)
         findings.has_disks = isinstance(self._application, HasDataDirectories)
         findings.has_active_programs = bool(owners - self._application.passive)

@@ -15,10 +15,12 @@ from splitbrain.nemesis.triggers.call_patterns import split_call
 from splitbrain.results.sweeps import DEPTHS, Depth
 from splitbrain.sweeps.calls import DEFAULT_FAULTS, FAULT_SIDES
 
+PERIOD_S: Final = 5.0
+"""The time in which an application is expected to react, unless ``recovery_s`` is set."""
 PATIENCE: Final = 4
-"""A check that has not passed after ``recovery_s`` gets this many times as long."""
+"""A reaction that is overdue gets this many periods."""
 ENDLESS: Final = 12
-"""Writes that recur for this many times ``recovery_s`` are assumed to be heartbeats."""
+"""Writes that recur for this many periods are assumed to be heartbeats."""
 AUTO: Final = "auto"
 READY_S: Final = 60.0
 """The default of ``ready_s``."""
@@ -29,6 +31,8 @@ BLIND_CHECK, LEADS, DOUBLE = FAIL_ON = ("blind-check", "leads", "double")
 """The doubts that the setting ``fail_on`` can turn into failures."""
 _JOBS_MAX: Final = 256
 _LOCK_PERIODS: Final = 7
+_PERIOD_MAX_S: Final = 30.0
+_STALL_S: Final = 3.0
 _DURATION_UNITS: Final[Mapping[str, Unit]] = {
     "minutes": "m",
     "recovery_s": "s",
@@ -46,9 +50,9 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
     depth: Depth = "full"
     jobs: int | Literal["auto"] = 1
     minutes: float = 60.0
-    recovery_s: float = 5.0
+    recovery_s: float | None = None
     quiet_s: float = 1.5
-    stall_s: float = 3.0
+    stall_s: float | None = None
     ready_s: float | None = None
     preemptions: int = 2
     max_faults: int = 2
@@ -103,9 +107,19 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
         return settings
 
     @property
+    def period_s(self) -> float:
+        """The unit of the waits that take real time."""
+        return min(self.recovery_s or PERIOD_S, _PERIOD_MAX_S)
+
+    @property
+    def short_stall_s(self) -> float:
+        """The duration of a stall that is not extended."""
+        return self.stall_s or _STALL_S
+
+    @property
     def longest_lock_s(self) -> float:
         """The limit of ``sqlite-busy``. It exceeds the common busy timeouts of up to 30 s."""
-        return _LOCK_PERIODS * max(self.recovery_s, SweepSettings().recovery_s)
+        return _LOCK_PERIODS * max(self.recovery_s or 0, PERIOD_S)
 
     def _reject_conflicts(self) -> None:
         if BLIND_CHECK in self.fail_on and not self.controls:

@@ -5,8 +5,9 @@ and with ``info`` if it raised any other exception. The nemesis records the faul
 was planned, and the programs that exited.
 
 An attempt is invalid if a fault has left a program down, or if an assertion failed although the test's
-preparation had succeeded. Otherwise, an error in the test or a fault without an effect makes the
-verdict unknown, because the attempt has not shown that the application tolerates the fault.
+preparation had succeeded and the wait was conclusive. Otherwise, an error in the test or a fault
+without an effect makes the verdict unknown, because the attempt has not shown that the application
+tolerates the fault.
 
 Older histories mark a program as ``damaged`` instead. That counts only if a check has also raised.
 """
@@ -24,7 +25,9 @@ from splitbrain.history.op import NEMESIS, Op
 
 ACT, CHECK = "act", "check"
 EXITED, UNHEALTHY, MISSED = "program-exit", "program-unhealthy", "missed"
-HUNG, UNPREPARED = "hung-call", "failed-preparation"
+HUNG, UNPREPARED, STALLED = "hung-call", "failed-preparation", "long-stall"
+TOO_EARLY: Final = "too-early"
+"""The event that explains why time, and no bug, may have caused a failure. It is also the reason."""
 DURING_STARTUP: Final = " during startup"
 """Ends the trigger point of a fault that precedes the test."""
 BEFORE_ACTION: Final = "before-action"
@@ -53,6 +56,8 @@ class AttemptChecker:
             return _unknown(
                 TEST_ERROR, f"the call {call} failed before the test's first action"
             )
+        if doubt := next((op for op in history if op.f == TOO_EARLY), None):
+            return _unknown(TOO_EARLY, doubt.value["text"])
         checks = [op for op in history if op.f == CHECK and op.type in ("fail", "info")]
         is_damaged = any(op.f == UNHEALTHY and op.value.get("damaged") for op in history)
         for op in checks:

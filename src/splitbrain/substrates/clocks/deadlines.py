@@ -11,6 +11,7 @@ import errno
 import re
 import struct
 import time
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,7 +25,7 @@ _ABSOLUTE = 1
 _FUTEX_COMMAND, _FUTEX_PRIVATE, _FUTEX_REALTIME = 0x7F, 0x80, 0x100
 _FUTEX_LOCK_PI, _FUTEX_WAIT_BITSET = 6, 9
 _FUTEX_MATCH_ANY = 0xFFFFFFFF
-_ABSOLUTE_FUTEXES = (_FUTEX_LOCK_PI, _FUTEX_WAIT_BITSET, 11, 13)
+ABSOLUTE_FUTEXES = (_FUTEX_LOCK_PI, _FUTEX_WAIT_BITSET, 11, 13)
 """``LOCK_PI``, ``WAIT_BITSET``, ``WAIT_REQUEUE_PI`` and ``LOCK_PI2``."""
 _DIRECT_CLOCKS = (0, 1, 4, 5, 6, 7)
 """The clocks that the vDSO provides without a system call."""
@@ -36,6 +37,12 @@ _BILLION = 10**9
 _NEVER_S = 1 << 33
 _SCRATCH = 128 + 64
 """The distance of a converted deadline from the stack pointer, which skips the ABI's red zone."""
+LOAD, MASK, EQUALS, HAS_BITS, _RETURN = 0x20, 0x54, 0x15, 0x45, 0x06
+_NUMBER, _ARCHITECTURE, ARGUMENTS = 0, 4, 16
+"""Offsets in ``struct seccomp_data``."""
+
+Instruction = tuple[int, int, str, str]
+"""An operation of BPF, its operand, and the labels to jump to if it is true or false."""
 
 
 class Deadline(NamedTuple):
@@ -55,7 +62,7 @@ def deadline_of(tid: int, call: ptrace.SystemCall) -> Deadline | None:
     """Return the call's deadline, or None if it has no absolute deadline on a skewed clock."""
     first, flags = call.arguments[0] & 0xFFFFFFFF, call.arguments[1]
     deadline = None
-    if call.number == _FUTEX and flags & _FUTEX_COMMAND in _ABSOLUTE_FUTEXES:
+    if call.number == _FUTEX and flags & _FUTEX_COMMAND in ABSOLUTE_FUTEXES:
         is_wall = flags & _FUTEX_REALTIME or flags & _FUTEX_COMMAND == _FUTEX_LOCK_PI
         deadline = Deadline(time.CLOCK_REALTIME if is_wall else time.CLOCK_MONOTONIC, 3)
     elif call.number == _CLOCK_NANOSLEEP and flags & _ABSOLUTE:
@@ -111,13 +118,17 @@ def restart_if_interrupted(tid: int) -> None:
         registers.rax = 0  # a spurious wakeup, after which the program waits again
         ptrace.set_registers(tid, registers)
         return
-    if registers.orig_rax == _FUTEX and registers.rsi & _FUTEX_COMMAND in _ABSOLUTE_FUTEXES:
-        was_interrupted = registers.rax == _RESTART_WITH_OLD_DEADLINE
+    if registers.orig_rax == _FUTEX and registers.rsi & _FUTEX_COMMAND in ABSOLUTE_FUTEXES:
+        if registers.rax == _RESTART_WITH_OLD_DEADLINE:
+            registers.rax = _RESTART
+            ptrace.set_registers(tid, registers)
     else:
-        was_interrupted = (
-            registers.orig_rax in _NEVER_RESTARTED and registers.rax == -errno.EINTR
-        )
-    if was_interrupted:
+        restart_failed_wait(tid, registers)
+
+
+def restart_failed_wait(tid: int, registers: ptrace.Registers) -> None:
+    """Make a wait start over that the tracer's interruption would end with EINTR."""
+    if registers.orig_rax in _NEVER_RESTARTED and registers.rax == -errno.EINTR:
         registers.rax = _RESTART
         ptrace.set_registers(tid, registers)
 
@@ -147,46 +158,51 @@ def seccomp_filter(*, clock_reads: bool) -> bytes:
     Args:
         clock_reads: whether to also stop at system calls that read a clock.
     """
-    load, mask, equals, has_bits, result = 0x20, 0x54, 0x15, 0x45, 0x06
-    number, architecture, arguments = 0, 4, 16
     reads = [
-        (equals, _TIME, "trace", ""),
-        (equals, _GETTIMEOFDAY, "trace", ""),
-        (equals, _CLOCK_GETTIME, "", "allow"),
-        (load, arguments, "", ""),
-        *((equals, clock, "trace", "") for clock in _DIRECT_CLOCKS),
+        (EQUALS, _TIME, "trace", ""),
+        (EQUALS, _GETTIMEOFDAY, "trace", ""),
+        (EQUALS, _CLOCK_GETTIME, "", "allow"),
+        (LOAD, ARGUMENTS, "", ""),
+        *((EQUALS, clock, "trace", "") for clock in _DIRECT_CLOCKS),
     ]
-    # An instruction is an operation, its operand, and the labels to jump to if it is true or false.
     sections = {
-        "start": [
-            (load, architecture, "", ""),
-            (equals, 0xC000003E, "", "allow"),
-            (load, number, "", ""),
-            (equals, _FUTEX, "futex", ""),
-            (equals, _CLOCK_NANOSLEEP, "flags", ""),
-            (equals, _TIMERFD_SETTIME, "flags", ""),
+        "calls": [
+            (EQUALS, _FUTEX, "futex", ""),
+            (EQUALS, _CLOCK_NANOSLEEP, "flags", ""),
+            (EQUALS, _TIMERFD_SETTIME, "flags", ""),
             *(reads if clock_reads else ()),
-            (equals, 0, "allow", "allow"),
+            (EQUALS, 0, "allow", "allow"),
         ],
-        "flags": [(load, arguments + 8, "", ""), (has_bits, _ABSOLUTE, "trace", "allow")],
+        "flags": [(LOAD, ARGUMENTS + 8, "", ""), (HAS_BITS, _ABSOLUTE, "trace", "allow")],
         "futex": [
-            (load, arguments + 8, "", ""),
-            (mask, _FUTEX_COMMAND, "", ""),
-            *((equals, command, "timeout", "") for command in _ABSOLUTE_FUTEXES),
-            (equals, 0, "allow", "allow"),
+            (LOAD, ARGUMENTS + 8, "", ""),
+            (MASK, _FUTEX_COMMAND, "", ""),
+            *((EQUALS, command, "timeout", "") for command in ABSOLUTE_FUTEXES),
+            (EQUALS, 0, "allow", "allow"),
         ],
         "timeout": [
-            (load, arguments + 24, "", ""),
-            (equals, 0, "", "trace"),
-            (load, arguments + 28, "", ""),
-            (equals, 0, "allow", "trace"),
+            (LOAD, ARGUMENTS + 24, "", ""),
+            (EQUALS, 0, "", "trace"),
+            (LOAD, ARGUMENTS + 28, "", ""),
+            (EQUALS, 0, "allow", "trace"),
         ],
-        "trace": [(result, 0x7FF00000, "", "")],
-        "allow": [(result, 0x7FFF0000, "", "")],
     }
+    return assemble(sections)
+
+
+def assemble(sections: Mapping[str, Sequence[Instruction]]) -> bytes:
+    """Return a BPF program. It begins with the call's number, and ends at ``trace`` or ``allow``."""
     labels: dict[str, int] = {}
-    program: list[tuple[int, int, str, str]] = []
-    for label, instructions in sections.items():
+    program: list[Instruction] = [
+        (LOAD, _ARCHITECTURE, "", ""),
+        (EQUALS, 0xC000003E, "", "allow"),
+        (LOAD, _NUMBER, "", ""),
+    ]
+    endings = {
+        "trace": [(_RETURN, 0x7FF00000, "", "")],
+        "allow": [(_RETURN, 0x7FFF0000, "", "")],
+    }
+    for label, instructions in {**sections, **endings}.items():
         labels[label] = len(program)
         program += instructions
     return b"".join(

@@ -85,6 +85,14 @@ def encode(skew: Skew) -> bytes:
     return bytes(table)
 
 
+def encode_offsets(wall_offset_ns: int, monotonic_offset_ns: int) -> bytes:
+    """Return the table for clocks that run at the true rate. This is much faster than ``encode``."""
+    wall = _SKEW.pack(0, wall_offset_ns, 0, 0, 0, 0, 0).ljust(_RECORD_BYTES, b"\0")
+    monotonic = _SKEW.pack(0, monotonic_offset_ns, 0, 0, 0, 0, 1).ljust(_RECORD_BYTES, b"\0")
+    clocks = range(_SKEWS // _RECORD_BYTES)
+    return b"".join([monotonic if clock in MONOTONIC_CLOCKS else wall for clock in clocks])
+
+
 def monotonic_offset_ns(page: bytes) -> int:
     """Return the current offset of the monotonic clock, given the contents of a page."""
     start = _SKEWS * (1 + page[0] % 2) + time.CLOCK_MONOTONIC * _RECORD_BYTES

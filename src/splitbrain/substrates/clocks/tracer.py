@@ -22,7 +22,7 @@ from pathlib import Path
 from splitbrain.env.skewed_clock import SkewedClock
 from splitbrain.substrates.clocks import deadlines, patch, ptrace, stub
 from splitbrain.substrates.clocks.stub import MONOTONIC_CLOCKS, WALL_CLOCKS, Page, Reading
-from splitbrain.substrates.clocks.vdso import SYSTEM_CALL_FALLBACK, mappings, own_vdso
+from splitbrain.substrates.clocks.vdso import avoids_system_calls, mappings
 from splitbrain.substrates.tools import procfs
 
 _STOP_S = 10.0
@@ -30,18 +30,6 @@ _BYPASS_NS = 2 * 10**9
 """How long a direct read of a clock counts as evidence that the program bypasses the stub."""
 _PAGES_MIN = 32
 _STOP_SIGNALS = (signal.SIGSTOP, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
-_VDSO_CLOCK_SOURCES = ("tsc", "kvm-clock", "hyperv_clocksource_tsc_page")
-
-
-def _vdso_avoids_system_calls() -> bool:
-    """Whether a system call that reads a clock proves that the program bypassed the vDSO."""
-    path = Path("/sys/devices/system/clocksource/clocksource0/current_clocksource")
-    try:
-        source = path.read_text(encoding="ascii").strip()
-    except OSError:
-        return False
-    is_relocatable = own_vdso().original_clock_gettime(0, 0) != SYSTEM_CALL_FALLBACK
-    return is_relocatable and source in _VDSO_CLOCK_SOURCES
 
 
 def _name_of(tid: int) -> str:
@@ -96,7 +84,7 @@ class Tracer:
         self._direct_reads: dict[bool, tuple[int, str]] = {}
         """When and by which program the wall clock (True) or another was last read directly."""
         self._watches_all_calls = False
-        self._detects_direct_reads = _vdso_avoids_system_calls()
+        self._detects_direct_reads = avoids_system_calls()
         self.wakeup, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
         signal.signal(signal.SIGCHLD, lambda *_: None)

@@ -13,6 +13,7 @@ import functools
 import re
 import struct
 from collections.abc import Iterator
+from pathlib import Path
 from typing import NamedTuple
 
 JUMP_BYTES = 5
@@ -21,6 +22,7 @@ SYSTEM_CALL_FALLBACK = b"\xb8\xe4\x00\x00\x00" + SYSCALL + b"\xc3"
 """``mov eax, SYS_clock_gettime; syscall; ret``"""
 
 _SECTION_DYNSYM = 11
+_CLOCK_SOURCES = ("tsc", "kvm-clock", "hyperv_clocksource_tsc_page")
 _MOVABLE = re.compile(
     rb"""
       \xf3\x0f\x1e\xfa                                  # endbr64
@@ -84,6 +86,17 @@ class Vdso:
 def own_vdso() -> Vdso:
     mapping = find_vdso(mappings("self"))
     return Vdso(ctypes.string_at(mapping.start, mapping.end - mapping.start))
+
+
+def avoids_system_calls() -> bool:
+    """Whether a system call that reads a clock proves that the program bypassed the vDSO."""
+    path = Path("/sys/devices/system/clocksource/clocksource0/current_clocksource")
+    try:
+        source = path.read_text(encoding="ascii").strip()
+    except OSError:
+        return False
+    is_relocatable = own_vdso().original_clock_gettime(0, 0) != SYSTEM_CALL_FALLBACK
+    return is_relocatable and source in _CLOCK_SOURCES
 
 
 def _symbols(image: bytes) -> Iterator[tuple[str, int]]:

@@ -64,6 +64,10 @@ class Proxies:
         argv = (sys.executable, "-m", "splitbrain.substrates.proxy")
         return cls(await PipedProcess.start(argv, run=run, target="proxies", log=log), log)
 
+    @property
+    def pid(self) -> int:
+        return self._process.child.pid
+
     async def open(self, links: Sequence[LinkSpec], seed: int) -> Mapping[str, int]:
         """Open a listening port for each link, and return the ports by link name."""
         reply = await self._request(Request(id=0, op="open", links=tuple(links), seed=seed))
@@ -180,9 +184,8 @@ class Proxies:
                 async with asyncio.timeout(_TIMEOUT_S):
                     reply_line = await self._replies.get()
             except TimeoutError as error:
-                pid = self._process.child.pid
                 raise HostError(
-                    f"the proxy process (pid {pid}) is not responding. See {self._log}"
+                    f"the proxy process (pid {self.pid}) is not responding. See {self._log}"
                 ) from error
         if not reply_line:
             self._replies.put_nowait(b"")  # for later requests

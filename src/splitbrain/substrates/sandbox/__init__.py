@@ -11,6 +11,7 @@ It needs no privileges. It prevents accidents, and is no defense against a hosti
   between attempts. Where that is impossible, ``paths`` decides about each change to a file.
 - ``tracer`` stops a program at its changes to files, which ``file_changes`` reports to the proxy.
   A program requests that through ``attach``. ``sidecar`` does the same for a container.
+- ``skipping`` gives the traced processes one clock, which skips the time in which all are idle.
 - ``clients`` applies only ``network``, to the client programs of other tests.
 
 The supervisor starts for every sweep, so its modules import only the standard library.

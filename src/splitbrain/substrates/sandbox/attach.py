@@ -1,4 +1,4 @@
-"""Starts a program under the supervisor's tracer, which reports its changes to files.
+"""Starts a program under the supervisor's tracer, for its changes to files or for the clock.
 
 This file runs before each such program, so it has few imports.
 """
@@ -24,19 +24,23 @@ _CANNOT_EXECUTE = 126
 
 
 def _enter(address: str, request: str, environment: MutableMapping[str, str]) -> None:
-    """The supervisor responds with a filter once it traces this process, or else with nothing."""
+    """The supervisor responds with the filters once it traces this process, or else with none."""
     with socket.socket(socket.AF_UNIX) as supervisor:
         supervisor.connect(address)
         supervisor.sendall(request.encode() + b"\n")
         with supervisor.makefile("rb") as response:
-            program = bytes.fromhex(json.load(response))
-    if not program:
-        return
-    instructions = ctypes.create_string_buffer(program)
-    description = struct.pack("HP", len(program) // 8, ctypes.addressof(instructions))
-    if ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_SECCOMP, _MODE_FILTER, description):
-        raise OSError(ctypes.get_errno(), "the tracer's filter was rejected")
-    # LeakSanitizer traces the process at its exit, and aborts if it cannot.
+            programs = list(map(bytes.fromhex, json.load(response)))
+    for program in programs:
+        instructions = ctypes.create_string_buffer(program)
+        description = struct.pack("HP", len(program) // 8, ctypes.addressof(instructions))
+        if ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_SECCOMP, _MODE_FILTER, description):
+            raise OSError(ctypes.get_errno(), "the tracer's filter was rejected")
+    if programs:
+        disable_leak_detection(environment)
+
+
+def disable_leak_detection(environment: MutableMapping[str, str]) -> None:
+    """LeakSanitizer traces its process at the exit, and aborts if it cannot."""
     environment["LSAN_OPTIONS"] = f"{environment.get('LSAN_OPTIONS', '')}:detect_leaks=0"
 
 

@@ -16,7 +16,13 @@ from typing import Any
 from splitbrain.errors import HostError
 from splitbrain.substrates.sandbox import attach, messages, mounts
 from splitbrain.substrates.sandbox.layer import Layers
-from splitbrain.substrates.sandbox.messages import OWN_SIGNAL, Description, Event, Permissions
+from splitbrain.substrates.sandbox.messages import (
+    OWN_SIGNAL,
+    ClockUsage,
+    Description,
+    Event,
+    Permissions,
+)
 from splitbrain.substrates.sockets import listeners
 
 
@@ -44,12 +50,18 @@ class Unconfined:
         yield
 
     def tracing_prefix(
-        self, caller: str, files: Mapping[str, object], *, is_keeper: bool
+        self,
+        caller: str,
+        files: Mapping[str, object] | None,
+        role: str = "",
+        *,
+        is_keeper: bool,
     ) -> list[str]:
         """Return the words that trace the command after them.
 
         Args:
-            files: the arguments of ``FileChanges``.
+            files: the arguments of ``FileChanges``, if its changes to files are reported.
+            role: its ``Role`` on the skipping clock, if it has one.
         """
         return []
 
@@ -107,16 +119,42 @@ class Sandbox(Unconfined):
             yield
 
     def tracing_prefix(
-        self, caller: str, files: Mapping[str, object], *, is_keeper: bool
+        self,
+        caller: str,
+        files: Mapping[str, object] | None,
+        role: str = "",
+        *,
+        is_keeper: bool,
     ) -> list[str]:
         bootstrap = attach.BOOTSTRAP.format("keep" if is_keeper else "execute")
-        arguments = (self._description.address, json.dumps(["trace", caller, files]))
+        arguments = (self._description.address, json.dumps(["trace", caller, files, role]))
         directory = os.path.dirname(attach.__file__)
         return [sys.executable, "-I", "-S", "-c", bootstrap, directory, *arguments]
 
     def traced_with(self, pid: int) -> list[int]:
         threads: list[int] = request(self._description, "traced_with", pid)
         return threads
+
+    def clock_obstacle(self) -> str:
+        """Return why idle time cannot be skipped, as far as is known, or ""."""
+        return str(request(self._description, "clock_obstacle"))
+
+    def start_clock(self, proxy: int, connection: socket.socket) -> str:
+        """Put this process and the proxy on the clock. Return why that has failed, or "".
+
+        Args:
+            connection: the supervisor's end of the connection for the messages ``SKIP``.
+        """
+        attach.disable_leak_detection(os.environ)
+        descriptors = [connection.fileno()]
+        return str(request(self._description, "start_clock", proxy, descriptors=descriptors))
+
+    def clock_usage(self) -> ClockUsage:
+        return ClockUsage(*request(self._description, "clock_usage"))
+
+    def rewind_clock(self) -> None:
+        """Set the wall clock to the real time."""
+        request(self._description, "rewind_clock")
 
     def _paths_in_use(self) -> set[str]:
         paths = set(listeners.unix_paths())

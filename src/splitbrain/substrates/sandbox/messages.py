@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import socket
+import struct
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
@@ -23,6 +24,11 @@ OWN_SIGNAL: Final = 60
 """splitbrain's own threads block this real-time signal, but not the next one.
 
 Their threads and processes inherit that, which distinguishes them from those of the test.
+"""
+SKIP: Final = struct.Struct("qq")
+"""A request to skip: the monotonic time at which to stop, and the slack of tickers, in nanoseconds.
+
+The supervisor responds with a byte at that time. The time 0 ends a skip.
 """
 _DESCRIPTORS_MAX: Final = 16
 _NOTES_MAX: Final = 5
@@ -156,6 +162,19 @@ class Event(NamedTuple):
         if self.kind == "unwritable":
             return f"{self.sender} tried to change {self.subject} {self.route}".rstrip()
         return f"{self.sender} tried to reach {self.subject} {self.route}"
+
+
+class ClockUsage(NamedTuple):
+    """The totals of the skipping clock.
+
+    Attributes:
+        cpu_s: the CPU time of the supervisor and of the live processes on the clock.
+        cause: what has most delayed the skipping since the previous report.
+    """
+
+    skipped_s: float
+    cpu_s: float
+    cause: str
 
 
 def python_command(module: str) -> list[str]:

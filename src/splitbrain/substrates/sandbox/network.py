@@ -38,6 +38,7 @@ _DNS_PORT: Final = 53
 _LOOPBACK: Final = "127.0.0.1"
 _MAPPED: Final = "::ffff:"
 _UNIX: Final = "over a Unix socket"
+_UDP: Final = "over UDP"
 
 Address = tuple[str, int]
 
@@ -69,6 +70,7 @@ class Network:
         redirections: the address to which each TCP port of this machine leads the test instead. A
             key may also have a host, and is otherwise ``("", PORT)``.
         resolvers: the DNS servers.
+        foreign_peer: the address of the latest call, if a reply may come from outside the services.
     """
 
     def __init__(
@@ -84,6 +86,7 @@ class Network:
         self._selector = selector
         self.redirections: dict[Address, Address] = {}
         self.resolvers = _resolvers()
+        self.foreign_peer = ""
         self._owners: dict[int | str, str] = {}
         """The caller that has bound each socket, by its inode and by its path."""
         self._holders: dict[int, str] = {}
@@ -94,6 +97,7 @@ class Network:
 
     def decide(self, call: HeldCall) -> int | None:
         """Return the argument for ``call.respond``. Raise OSError if the call cannot be read."""
+        self.foreign_peer = ""
         if call.name in ("bind", "listen"):
             return self._decide_binding(call)
         for pointer, address in _addresses(call):
@@ -162,13 +166,14 @@ class Network:
         )
         is_tcp = b"TCP" in os.getxattr(_link_of(call), "system.sockprotoname")
         if port == _DNS_PORT and host in self.resolvers:
+            self.foreign_peer = address_text(host, port)
             return None
         if is_tcp and (target := self._redirection(call, host, port)):
             call.write(pointer, _packed(family, target))
             return None
         if not is_tcp:
             self._claim(call)  # the kernel gives it a port, to which a reply may be sent
-        text, route = address_text(host, port), "over TCP" if is_tcp else "over UDP"
+        text, route = address_text(host, port), "over TCP" if is_tcp else _UDP
         inode = self._receiver("tcp" if is_tcp else "udp", (host, port))
         if inode in self._owners:
             self._stay(call, self._owners[inode], text, route)
@@ -202,6 +207,8 @@ class Network:
     def _stay(self, call: HeldCall, owner: str, address: str, route: str) -> None:
         if owner == OWN:
             return
+        if owner == CLIENT and route != _UDP:
+            self.foreign_peer = address
         caller, program = self._surroundings.identify(call.thread)
         if caller not in (owner, OWN):
             inode = os.stat(_link_of(call)).st_ino
@@ -220,6 +227,8 @@ class Network:
         if not self._allows(call, address):
             self._surroundings.record(Event("refused", caller, address, route, program))
             return errno.ECONNREFUSED
+        if route != _UDP:
+            self.foreign_peer = address
         if caller != OWN:
             self._surroundings.record(Event("allowed", caller, address, route, program))
         return None
@@ -232,7 +241,7 @@ class Network:
 
     def _connect_to_sink(self, call: HeldCall, family: int, address: str) -> int:
         caller, program = self._surroundings.identify(call.thread)
-        event = Event("refused", caller, address, "over UDP", program)
+        event = Event("refused", caller, address, _UDP, program)
         if event not in self._sinks:
             if len(self._sinks) >= _SINKS_MAX:
                 self._surroundings.record(event)

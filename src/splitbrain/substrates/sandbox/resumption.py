@@ -7,7 +7,8 @@ repeat the rest of the call, and then restores its registers, with the combined 
 The call keeps its deadline, at which the tracer interrupts it. That requires the time at which it
 began, so a thread is *timed*, by a stop at each of its calls, while it has a child whose exit it
 ignores. If a signal interrupts a call with a timeout in any other thread, the timeout begins again.
-That is reported, and the thread is timed from then on.
+That is reported, and the thread is timed from then on. A program on the skipping clock is never
+timed, because that clock ends its calls.
 
 ``sidecar`` imports this file as a top-level module, so it uses only the standard library.
 """
@@ -64,7 +65,7 @@ _CONTROL_OFFSET = 32
 
 
 @functools.cache
-def _libc() -> ctypes.CDLL:
+def libc() -> ctypes.CDLL:
     """This module is also imported on systems without ptrace."""
     libc = ctypes.CDLL(None, use_errno=True)
     libc.ptrace.argtypes = (ctypes.c_long,) * 4
@@ -123,10 +124,12 @@ class Resumptions:
 
     Args:
         on_late: called with the name of a call whose timeout has begun again.
+        keeps_deadlines: if false, no thread is timed, and only the timeouts of sockets are reported.
     """
 
-    def __init__(self, on_late: Callable[[str], None]) -> None:
+    def __init__(self, on_late: Callable[[str], None], *, keeps_deadlines: bool) -> None:
         self._on_late = on_late
+        self._keeps_deadlines = keeps_deadlines
         self._calls: dict[int, _Call] = {}
         self._timings: dict[int, _Timing] = {}
         self._parents: dict[int, int] = {}
@@ -159,22 +162,22 @@ class Resumptions:
 
     def _time_parent(self, thread: int) -> None:
         with contextlib.suppress(OSError):
-            if self._is_supported and _is_ignored(thread, signal.SIGCHLD):
+            may_time = self._is_supported and self._keeps_deadlines
+            if may_time and is_ignored(thread, signal.SIGCHLD):
                 timing = self._timings.setdefault(thread, _Timing())
                 timing.spare_calls = max(timing.spare_calls, _SPARE_CALLS)
 
     def on_signal(self, thread: int, signum: int) -> None:
         """Continue the thread's call if it ignores the signal that it is about to receive."""
-        self.abandon(thread)
         if not self._is_supported:
             return
         registers = _Registers()
-        _libc().ptrace(_GET_REGISTERS, thread, 0, ctypes.addressof(registers))
+        libc().ptrace(_GET_REGISTERS, thread, 0, ctypes.addressof(registers))
         if registers[_CODE_SEGMENT] == _LONG_MODE and registers[_NUMBER] in _NAMES:
             with contextlib.suppress(
                 OSError, struct.error
             ):  # the program gets the result as it is
-                if _is_ignored(thread, signum):
+                if is_ignored(thread, signum):
                     self._continue(thread, list(registers))
 
     def on_entry(self, thread: int) -> None:
@@ -212,7 +215,7 @@ class Resumptions:
             if call.is_in_step and not call.is_expired:
                 if call.deadline_s <= now_s:
                     call.is_expired = True
-                    _libc().ptrace(_INTERRUPT, thread, 0, 0)
+                    libc().ptrace(_INTERRUPT, thread, 0, 0)
                 else:
                     wait_s = min(wait_s, call.deadline_s - now_s)
         return wait_s
@@ -249,6 +252,10 @@ class Resumptions:
         if has_progress and _has_timeout_per_buffer(thread, name, arguments):
             self._on_late(name)
             return math.inf
+        if not self._keeps_deadlines:
+            if name not in (*_MILLISECONDS, *_TIMESPECS):
+                self._on_late(name)
+            return math.inf
         timing = self._timings.setdefault(thread, _Timing())
         if timing.began_s is None:
             self._on_late(name)
@@ -271,7 +278,7 @@ def _begin_step(thread: int, call: _Call) -> None:
 def _end_step(thread: int, call: _Call) -> None:
     """As in the kernel, an error is returned only if no byte has been transferred."""
     registers = _Registers()
-    _libc().ptrace(_GET_REGISTERS, thread, 0, ctypes.addressof(registers))
+    libc().ptrace(_GET_REGISTERS, thread, 0, ctypes.addressof(registers))
     result = registers[_RESULT]
     if call.is_expired and result == -errno.EINTR:
         result = call.timeout_result
@@ -290,7 +297,7 @@ def _end_step(thread: int, call: _Call) -> None:
 
 def _set_registers(thread: int, values: Sequence[int]) -> None:
     registers = _Registers(*values)
-    _libc().ptrace(_SET_REGISTERS, thread, 0, ctypes.addressof(registers))
+    libc().ptrace(_SET_REGISTERS, thread, 0, ctypes.addressof(registers))
 
 
 def _remainder(thread: int, name: str, arguments: Sequence[int], done: int) -> list[_Step]:
@@ -379,7 +386,7 @@ def _timeout_s(thread: int, name: str, arguments: Sequence[int]) -> float:
     value = ctypes.create_string_buffer(_PAIR.size)
     size = ctypes.c_int(_PAIR.size)
     with borrowed(thread, target) as fd:
-        _libc().getsockopt(fd, socket.SOL_SOCKET, option, value, ctypes.byref(size))
+        libc().getsockopt(fd, socket.SOL_SOCKET, option, value, ctypes.byref(size))
     seconds, microseconds = _PAIR.unpack(value.raw)
     return float(seconds + microseconds / 1e6) or math.inf
 
@@ -390,7 +397,7 @@ def _pairs(thread: int, pointer: int, count: int) -> list[tuple[int, int]]:
     return [_PAIR.unpack_from(data, index * _PAIR.size) for index in range(count)]
 
 
-def _is_ignored(thread: int, signum: int) -> bool:
+def is_ignored(thread: int, signum: int) -> bool:
     status = status_of(thread)
     bit = 1 << (signum - 1)
     if int(status["SigCgt"], 16) & bit:
@@ -415,7 +422,7 @@ def borrowed(thread: int, fd: int) -> Iterator[int]:
     with contextlib.ExitStack() as descriptors:
 
         def obtain(*call: int) -> int:
-            new: int = _libc().syscall(*map(ctypes.c_long, call))
+            new: int = libc().syscall(*map(ctypes.c_long, call))
             if new < 0:
                 raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
             descriptors.callback(os.close, new)

@@ -35,6 +35,7 @@ from splitbrain.substrates.sandbox.messages import (
     CLIENT,
     OWN,
     OWN_SIGNAL,
+    ClockUsage,
     Description,
     Ending,
     Event,
@@ -43,6 +44,8 @@ from splitbrain.substrates.sandbox.messages import (
 )
 from splitbrain.substrates.sandbox.paths import OverlaidPaths, Paths, is_within
 from splitbrain.substrates.sandbox.resumption import status_of
+from splitbrain.substrates.sandbox.skipping.calls import Role
+from splitbrain.substrates.sandbox.skipping.service import Skipping
 from splitbrain.substrates.sandbox.tracer import RESTART, Tracer
 from splitbrain.substrates.tools import procfs
 from splitbrain.substrates.tools.private import data_parent
@@ -66,6 +69,7 @@ class _Supervisor:
         self._permissions = Permissions(*request.permissions)
         self._selector = selectors.DefaultSelector()
         self._tracer = Tracer(self._selector, self._on_exit)
+        self._skipping = Skipping(self._tracer, self._selector)
         self._network = network.Network(
             self._permissions, request.system_sockets, self, self._selector
         )
@@ -90,7 +94,7 @@ class _Supervisor:
             self._watch(self._launcher, self._forward_signal)
             self._watch(server, functools.partial(self._accept, server))
             while self._code is None and not self._is_abandoned:
-                self._tracer.step()
+                self._tracer.step(self._skipping.step())
             self._selector.unregister(self._listener)
             self._kill_all()
         self._clean_up()
@@ -169,6 +173,8 @@ class _Supervisor:
             error = errno.EINVAL
         except OverflowError:
             error = errno.EFAULT
+        if error is None and call.name in ("connect", "listen"):
+            self._skipping.on_socket(call, self._network.foreign_peer)
         if error is None and self._tracer.claims(call.thread, call.name):
             error = RESTART
         call.respond(error)
@@ -265,25 +271,50 @@ class _Supervisor:
     def _serve_traced_with(self, pid: int) -> list[int]:
         return self._tracer.threads_with(pid)
 
-    def _serve_trace(self, caller: str, files: Mapping[str, Any], pid: int) -> str:
-        """Return the filter that the process must install, in hexadecimal, or ""."""
+    def _serve_trace(
+        self, caller: str, files: Mapping[str, Any] | None, role: Role | None, pid: int
+    ) -> list[str]:
+        """Return the filters that the process must install, in hexadecimal."""
 
         def on_gap(reason: str) -> None:
-            self.record(Event("gap", caller, reason))
+            if files is not None:
+                self.record(Event("gap", caller, reason))
 
         def on_late(call: str) -> None:
-            self.record(Event("late", caller, call))
+            if files is not None:
+                self.record(Event("late", caller, call))
 
+        share = self._skipping.share(caller, role) if role else None
+        if files is None and share is None:
+            return []
+        filters = [share.seccomp_filter] if share else []
         with contextlib.ExitStack() as on_failure:
             try:
-                holder = FileChanges(**files, on_gap=on_gap)
-                on_failure.callback(holder.close)
-                self._tracer.attach(pid, holder, on_late)
+                holder = None
+                if files is not None:
+                    holder = FileChanges(**files, on_gap=on_gap)
+                    on_failure.callback(holder.close)
+                    filters.append(seccomp.tracing_filter(holder.calls))
+                self._tracer.attach(pid, holder, on_late, share)
             except OSError as error:
                 on_gap(f"it could not be traced: {error.strerror}")
-                return ""
+                if share:
+                    share.give_up(error)
+                return []
             on_failure.pop_all()
-        return seccomp.tracing_filter(holder.calls).hex()
+        return [program.hex() for program in filters]
+
+    def _serve_start_clock(self, proxy: int, connection: int) -> str:
+        return self._skipping.start(self._description.pid, proxy, connection)
+
+    def _serve_clock_obstacle(self) -> str:
+        return self._skipping.obstacle
+
+    def _serve_clock_usage(self) -> ClockUsage:
+        return self._skipping.clock.usage()
+
+    def _serve_rewind_clock(self) -> None:
+        self._skipping.clock.rewind()
 
     def _serve_launch(self, connection: int) -> None:
         """Sandboxes cannot be nested, because a process has only one listener."""

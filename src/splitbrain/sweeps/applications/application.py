@@ -13,6 +13,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Journal, NodeState, Observation
 from splitbrain.results.verdict_layout import Label
 from splitbrain.substrates.proxy.client import Proxies
+from splitbrain.sweeps.applications.clock import SharedClock
 from splitbrain.sweeps.applications.replicas import Replicas
 from splitbrain.sweeps.remarks import COUNTED, Remark
 from splitbrain.systems.stack.running import Starter
@@ -99,6 +100,7 @@ class SweptApplication(Protocol):
             files are calls. It then has its own data directory, as if it were the node ``client``.
         servers: the services that can be restarted.
         replicas: those of each service whose replication can be held.
+        clock: the one that its processes share with the test.
         ports: those of 127.0.0.1 at which the proxy and the nodes listen.
     """
 
@@ -114,6 +116,7 @@ class SweptApplication(Protocol):
     replicas: Mapping[str, Replicas]
     ports: Collection[int]
     proxies: Proxies
+    clock: SharedClock
 
     async def open(self, directory: Path, label: str, journal: Journal) -> None:
         """Start the proxy and the servers, and save their data. Logs go to ``logs/NODE.log``."""

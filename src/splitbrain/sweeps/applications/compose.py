@@ -37,6 +37,7 @@ from splitbrain.sweeps.applications.application import (
     late_timeout_remark,
     unrecorded_files_remark,
 )
+from splitbrain.sweeps.applications.clock import SharedClock
 from splitbrain.sweeps.applications.compose_bypasses import ComposeBypasses
 from splitbrain.sweeps.applications.compose_servers import (
     ComposeServer,
@@ -100,6 +101,7 @@ class ComposeApplication:
         ready_s: float | None = None,
     ) -> None:
         self._ready_s = ready_s or READY_S
+        self.clock = SharedClock("that requires a stack instead of a Compose project")
         with own_work():  # Compose may query Docker
             project = Project(files)
         self._project = project

@@ -45,8 +45,10 @@ from splitbrain.sweeps.applications.application import (
     are_busy,
     unrecorded_files_remark,
 )
+from splitbrain.sweeps.applications.clock import SharedClock
 from splitbrain.sweeps.applications.directories import read_directory
 from splitbrain.sweeps.applications.replicas import Replicas
+from splitbrain.sweeps.applications.servers import of_system
 from splitbrain.sweeps.applications.stack_servers import (
     StackServer,
     faults_of,
@@ -145,6 +147,7 @@ class StackApplication:
         ready_s: float | None = None,
         has_action_data: bool = False,
     ) -> None:
+        self.clock = SharedClock()
         self._has_action_data = has_action_data
         self._action_data: ActionData | None = None
         stack = _without_fsync(without_clients(stack))
@@ -313,20 +316,40 @@ class StackApplication:
     def _wrap_launches(
         self, service: str, host: ProcessHost, files: Mapping[str, object] | None
     ) -> None:
-        """Name a node's processes for the sandbox. With ``files``, also trace them."""
+        """Name a node's processes for the sandbox, and trace them for ``files`` and the clock."""
         launch = host.launcher
 
         async def launch_named(argv: Sequence[str], **options: Any) -> ProcessInstance:
             options["environment"] = {**options["environment"], CALLER: service}
-            if files and self._is_tracing:
-                if reason := reason_not_to_trace(argv[0], os.environ | options["environment"]):
+            traced_files = files if self._is_tracing else None
+            if reason := reason_not_to_trace(argv[0], os.environ | options["environment"]):
+                self.clock.rule_out(reason)
+                if traced_files:
                     self._gaps[service] = reason
-                elif prefix := inside.current().tracing_prefix(service, files, is_keeper=True):
+                return await launch(argv, **options)
+            role = self._role_of(service)
+            if traced_files or role:
+                sandbox = inside.current()
+                if prefix := sandbox.tracing_prefix(
+                    service, traced_files, role, is_keeper=True
+                ):
                     options["command_prefix"] = prefix
-                    self._has_tracer = True
+                    self._has_tracer |= service in self._commands
             return await launch(argv, **options)
 
         host.launcher = launch_named
+
+    def _role_of(self, service: str) -> str:
+        """Return how a service takes part in the clock, or "" if it does not."""
+        if self.clock.obstacle and not self.clock.is_started:
+            return ""
+        if service in self._commands:
+            return "program" if self._is_tracing or self.clock.is_started else ""
+        kind = of_system(self._stack.services[service].system)
+        is_single_redis = (
+            kind is not None and kind.name == "Redis" and len(self.services[service]) == 1
+        )
+        return "ticker" if is_single_redis else "server"
 
     async def _open_file_link(self, name: str) -> dict[str, object]:
         """Make a program's changes to files calls. Return the arguments for its tracer."""
@@ -358,6 +381,8 @@ class StackApplication:
 
     async def start(self, starter: Starter, *, may_preload: bool) -> None:
         if not self._is_fresh:
+            if self.clock.is_far_ahead:
+                await self._rewind()
             for name in self.programs:
                 clear_directory(self._bed.node(name).data_dir)
             await gather_all(restore() for restore in self._restorers)
@@ -370,6 +395,14 @@ class StackApplication:
         )
         async with self._time_limit(None):
             await self._running.bring_up(self._commands, starter)
+
+    async def _rewind(self) -> None:
+        """Return to the real time, at which nothing of the setup or the fixtures has expired.
+
+        The servers that can be restarted never see their clock go back. Restoring starts them again.
+        """
+        await gather_all(server.shut_down() for server in self.servers.values())
+        self.clock.rewind()
 
     def trace(self, *, is_enabled: bool) -> None:
         self._is_tracing = is_enabled
@@ -403,6 +436,7 @@ class StackApplication:
                 )
 
     async def close(self) -> None:
+        self.clock.close()
         if self._testbed is not None:
             try:
                 await gather_all(self._bed.node(name).kill() for name in self.programs)

@@ -19,6 +19,7 @@ from splitbrain.sweeps.applications.application import (
     SweptProcess,
     SweptServer,
 )
+from splitbrain.sweeps.applications.clock import SharedClock
 from splitbrain.sweeps.applications.replicas import Replicas
 from splitbrain.sweeps.calls import CLIENT
 from splitbrain.sweeps.remarks import Remark
@@ -39,6 +40,7 @@ class StandaloneApplication:
     _data: ActionData
 
     def __init__(self) -> None:
+        self.clock = SharedClock("nothing works in the background")
         self.services: Mapping[str, tuple[str, ...]] = {}
         self.links: Mapping[str, tuple[str, str]] = ActionData.links
         self.spec = TestSpec(workload="register", system="command", substrate="local", nodes=())

@@ -17,11 +17,13 @@ from splitbrain.sweeps.applications.application import (
     starting_text,
 )
 from splitbrain.sweeps.applications.bypasses import SandboxEvents
+from splitbrain.sweeps.applications.clock import real_time_s
 from splitbrain.sweeps.applications.disks import ProgramDisks
 from splitbrain.sweeps.attempts.disk_faults import DiskFaults
 from splitbrain.sweeps.attempts.faults import AttemptFaults
 from splitbrain.sweeps.attempts.hangs import end_hung_call
 from splitbrain.sweeps.attempts.history import AttemptHistory
+from splitbrain.sweeps.attempts.horizon import Horizon
 from splitbrain.sweeps.attempts.observer import StateObserver
 from splitbrain.sweeps.attempts.programs import POLL_S, Programs
 from splitbrain.sweeps.attempts.quiet import Quiet
@@ -33,6 +35,7 @@ from splitbrain.sweeps.attempts.routing import CallRouter
 from splitbrain.sweeps.attempts.server_faults import ServerFaults
 from splitbrain.sweeps.attempts.startup import AttemptStartup
 from splitbrain.sweeps.attempts.studying import AttemptStudy
+from splitbrain.sweeps.attempts.waiting import AttemptWaits
 from splitbrain.sweeps.calls import NO_FAULTS, WEBHOOK_REDELIVERY, ActionKind, Observed
 from splitbrain.sweeps.observing.passivity import Passivity
 from splitbrain.sweeps.observing.traffic import AttemptTraffic, Habits
@@ -60,7 +63,8 @@ class SweepAttempt:
        The exception is a *late* application: a study then learns its polls, and any other attempt
        clears ``quiet.is_settled``, which the verdict reports.
     5. A try that fails is final only if it began after the deadline, however quiet the application
-       was, because a timer may still repair the state.
+       was, because a timer may still repair the state. ``horizon.py`` sets that deadline, and
+       repeats a last check that has passed while a timer may still damage the state.
     6. Each action clears ``quiet.is_checked``. If the test of a study passes without a later check,
        ``finish`` waits for quiet, and keeps the unchecked work in ``study.trailing_calls``.
 
@@ -72,6 +76,7 @@ class SweepAttempt:
         has_used_replayed_value: whether the test has used an action's value from another attempt.
         has_repeated_action: whether an action has failed after a restart, and was performed again.
         bypasses: what has bypassed the proxy, or has been refused.
+        began_s: the real time at which it began.
         launched_ns: when the data had been reset, and the first program was launched.
         ready_ns: when the application was ready for the test.
         failed_start: after ``finish``, the first program that a fault has left unable to start.
@@ -98,10 +103,16 @@ class SweepAttempt:
         self.schedule = schedule
         self.commands = commands
         self.traffic = AttemptTraffic(
-            application, habits, time.monotonic_ns(), is_learning=bool(request.study)
+            application,
+            habits,
+            time.monotonic_ns(),
+            is_learning=bool(request.study),
+            horizon_s=habits.timing.horizon_s(settings),
         )
+        self.began_s = real_time_s()
+        self.waits = AttemptWaits(application.clock, self.traffic)
         self.history = AttemptHistory(self.traffic.time_ns)
-        self.study = AttemptStudy(request.study, application, self.traffic)
+        self.study = AttemptStudy(request.study, application, self.traffic, self.waits)
         patience = PATIENCE if request.purpose == "confirmation" else 1
         self.programs = Programs(
             application, habits.start, self.traffic, self._on_exit, patience=patience
@@ -115,6 +126,7 @@ class SweepAttempt:
             settings,
             self.programs,
             self.traffic,
+            self.waits,
             is_repetition=request.is_repetition,
         )
         self.faults = AttemptFaults(
@@ -127,9 +139,13 @@ class SweepAttempt:
             disks=disk_faults,
             servers=servers,
             redeliveries=Redeliveries(application, settings, self.programs, self.traffic),
+            waits=self.waits,
             record=self.history.record_nemesis,
         )
-        recovery_s = settings.recovery_s * (PATIENCE if request.is_repetition else 1)
+        self.waits.is_blocked = lambda: (
+            self.faults.needs_real_time or self.programs.is_recovering
+        )
+        recovery_s = settings.period_s * (PATIENCE if request.is_repetition else 1)
         self._startup = AttemptStartup(
             application,
             self.programs,
@@ -149,7 +165,25 @@ class SweepAttempt:
             triggers=triggers,
             passivity=self.passivity,
             commands=commands,
-            recovery_s=settings.recovery_s,
+            recovery_s=settings.period_s,
+        )
+        is_compared = settings.compare or (settings.controls and not schedule.steps)
+        self.observer = StateObserver(
+            application,
+            self.traffic,
+            schedule,
+            is_enabled=(is_compared and request.compares) or bool(schedule.control),
+        )
+        self.horizon = Horizon(
+            request,
+            application,
+            settings,
+            self.traffic,
+            programs=self.programs,
+            faults=self.faults,
+            waits=self.waits,
+            history=self.history,
+            observer=self.observer,
         )
         self.quiet = Quiet(
             application,
@@ -159,14 +193,8 @@ class SweepAttempt:
             self.faults,
             self.passivity,
             recorded=recorded,
-            patience=request.patience,
-        )
-        is_compared = settings.compare or (settings.controls and not schedule.steps)
-        self.observer = StateObserver(
-            application,
-            self.traffic,
-            schedule,
-            is_enabled=(is_compared and request.compares) or bool(schedule.control),
+            horizon=self.horizon,
+            waits=self.waits,
         )
         self.actions: list[ActionKind] = []
         self.has_used_replayed_value = False
@@ -184,6 +212,10 @@ class SweepAttempt:
         """Whether a tracer may have affected the attempt."""
         has_tracer = self.application.has_tracer() or self.commands.has_tracer
         return self._request.is_traced and has_tracer
+
+    @property
+    def is_long_recording(self) -> bool:
+        return bool(self._request.look_ahead_s)
 
     def describe_wait(self) -> str:
         """Describe what is in progress, as in ``the action had been running for 80 s``."""
@@ -203,6 +235,8 @@ class SweepAttempt:
 
     async def start(self, *, may_preload: bool) -> None:
         """Reset the application, and wait until it is ready. A repetition waits longer for that."""
+        if self.traffic.habits.timing.is_skipping:
+            self.application.clock.start(self.application.proxies.pid)
         await self.router.open()
         await self._startup.run(may_preload=may_preload)
         self.router.end_startup()
@@ -218,12 +252,8 @@ class SweepAttempt:
             self.traffic.has_fault = True
             await self.faults.strike_server(step)
         if self.faults.servers.restarted:
-            await self._await_calm()
+            await self.quiet.await_calm()
             await self.faults.servers.await_listeners()
-
-    async def _await_calm(self) -> None:
-        while self.quiet.is_disturbed():  # noqa: ASYNC110 - exits can only be polled
-            await asyncio.sleep(POLL_S)
 
     async def _collect_bypasses(self) -> None:
         self.bypasses |= self._events.take(is_acting=bool(self.traffic.actions))
@@ -250,8 +280,9 @@ class SweepAttempt:
         self._repetition = None
         # An action may rightly fail if it depends on an earlier one that has failed.
         if self.faults.servers.restarted and all(self.history.acknowledged):
-            limit_s = self._request.patience * self._settings.recovery_s
-            self._repetition = ActionRepetition(self.application, traffic, self.faults, limit_s)
+            self._repetition = ActionRepetition(
+                self.application, traffic, self.faults, self.waits, self.horizon
+            )
 
     async def may_repeat_action(self) -> bool:
         """Decide about an action that has failed. One that never works again fails the attempt."""
@@ -267,6 +298,7 @@ class SweepAttempt:
                 f"it was repeated, because it had stored nothing, but failed {repetition.tries} "
                 f"times in {waited_s:.0f} s"
             )
+            self.horizon.note_failure()
             self.history.record_failure(name, "fail", text, waited_s=waited_s)
         return False
 
@@ -288,7 +320,7 @@ class SweepAttempt:
         await self.application.proxies.catch_up()
         traffic.end_action()
         await self.study.pause_after_action()
-        await self._await_calm()
+        await self.quiet.await_calm()
         self.study.begin_gap()
 
     async def _repeat_webhook(self) -> None:
@@ -297,7 +329,7 @@ class SweepAttempt:
         if has_webhook and len(self.actions) >= len(self.traffic.habits.actions):
             await self.application.proxies.catch_up()
             self.faults.redeliveries.is_last_action_over = True
-            await self._await_calm()
+            await self.quiet.await_calm()
 
     async def _supervise(self) -> None:
         """Restart the programs that exit, and end the test's hung calls, until canceled."""
@@ -309,7 +341,7 @@ class SweepAttempt:
                     self.traffic,
                     self.faults,
                     self.history,
-                    self._settings.recovery_s,
+                    self._settings.period_s,
                 )
             await asyncio.sleep(4 * POLL_S)
 
@@ -321,6 +353,7 @@ class SweepAttempt:
             self.study.end_gap()
             await self.application.proxies.catch_up()
             self.ended_ns = self.traffic.time_ns()
+            self.horizon.learn_routines()
             if failure is not None:
                 kind, text = failure
                 # Before the first action, a failure says nothing about the application.
@@ -346,7 +379,9 @@ class SweepAttempt:
             self.application,
             self.programs,
             self.faults,
-            recovery_s=self._settings.recovery_s,
+            self.waits,
+            self.horizon,
+            recovery_s=self._settings.period_s,
             is_confirmation=self._request.purpose == "confirmation",
         )
         self.failed_start = await recovery.examine(

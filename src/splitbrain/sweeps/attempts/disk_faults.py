@@ -61,7 +61,7 @@ class DiskFaults:
             with self._programs.unsupervised():
                 await self._disks.fail(error, _DISK_CALLS.get(call.change, [call.change]))
                 self._application.proxies.release(held)
-                ends_s = time.monotonic() + self._settings.stall_s
+                ends_s = time.monotonic() + self._settings.short_stall_s
                 while node.state().status != "exited":
                     if time.monotonic() > ends_s + (0 if call.outcome else _RESULT_S):
                         break

@@ -49,7 +49,12 @@ def effect_of(call: Observed, all_calls: Sequence[Observed]) -> CallEffect:
 
 def has_changed_nothing(calls: Sequence[Observed], programs: Collection[str]) -> bool:
     """Whether these calls have certainly stored nothing, other than in the memory of a program."""
-    harmless = (CallEffect.FAILED, CallEffect.UNCHANGED, CallEffect.ROLLED_BACK)
+    harmless = (
+        CallEffect.NOT_EXECUTED,
+        CallEffect.FAILED,
+        CallEffect.UNCHANGED,
+        CallEffect.ROLLED_BACK,
+    )
     for call in calls:
         is_own_request = call.node == CLIENT and call.target in programs
         if call.is_idle or is_own_request or not call.is_possible_write:

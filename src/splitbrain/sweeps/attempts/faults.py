@@ -11,17 +11,20 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
+from splitbrain.checkers.runs.attempts import STALLED
 from splitbrain.contracts.fault import Proof
 from splitbrain.env.tasks import end_tasks
 from splitbrain.nemesis.triggers.call_actions import describe
 from splitbrain.nemesis.triggers.call_points import CallPoint
-from splitbrain.substrates.proxy import HeldCall
+from splitbrain.substrates.proxy import Action, HeldCall
 from splitbrain.substrates.proxy.files import OUTLASTED
 from splitbrain.sweeps.applications.application import SweptApplication
 from splitbrain.sweeps.attempts.disk_faults import DiskFaults, Prove
 from splitbrain.sweeps.attempts.programs import POLL_S, Programs
 from splitbrain.sweeps.attempts.redelivery import Redeliveries
 from splitbrain.sweeps.attempts.server_faults import ServerFaults
+from splitbrain.sweeps.attempts.stalls import Stalls
+from splitbrain.sweeps.attempts.waiting import AttemptWaits
 from splitbrain.sweeps.calls import (
     CLIENT,
     DATA_LOSS,
@@ -44,6 +47,7 @@ from splitbrain.sweeps.settings import SweepSettings
 
 _LATE_REPLY_S: Final = 0.3
 """How long the callee gets to execute a late request, before the fault counts as over."""
+_UNTIL_RELEASE_S: Final = 1e9
 _HEAD_START_S: Final = 0.25
 """How long a caller's other threads get to respond to the test, before it is killed."""
 _HEAD_STARTS_MAX: Final = 8
@@ -86,6 +90,7 @@ class AttemptFaults:
         disks: DiskFaults | None,
         servers: ServerFaults,
         redeliveries: Redeliveries,
+        waits: AttemptWaits,
         record: Record,
     ) -> None:
         self.waiting = list(steps)
@@ -101,6 +106,8 @@ class AttemptFaults:
         self.servers = servers
         self.redeliveries = redeliveries
         self.limits = set[str]()
+        self._waits = waits
+        self._stalls = Stalls(application, settings, traffic, waits)
         self._record = record
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -109,6 +116,11 @@ class AttemptFaults:
         """A redelivery lets the test continue until it is due."""
         running = sum(not task.done() for task in self._tasks)
         return running > self.redeliveries.is_dormant
+
+    @property
+    def needs_real_time(self) -> bool:
+        running = sum(not task.done() for task in self._tasks)
+        return running > self.redeliveries.is_dormant + self._stalls.is_skippable
 
     def step_at(self, points: Collection[CallPoint]) -> FaultStep | None:
         """Return the step that waits for one of these points."""
@@ -140,6 +152,7 @@ class AttemptFaults:
 
     def _take(self, step: FaultStep) -> str:
         """Return the ID of a fault that begins."""
+        self._waits.hold()
         self.waiting.remove(step)
         self.struck.append(step)
         return f"f{len(self.struck)}"
@@ -210,7 +223,13 @@ class AttemptFaults:
         elif fault in DISK_FAULTS:
             await self._strike_disks(held, call, prove)
         elif fault == "pause":
-            await self._pause(held, node, prove)
+            await self._pause(held, call, prove)
+        elif fault == "late-request" and self._stalls.may_be_long(call):
+            proxies.act(held, Action(hold_s=_UNTIL_RELEASE_S))
+            prove(True, "the proxy held the request")
+            await self._stall(call)
+            release()
+            await asyncio.sleep(_LATE_REPLY_S)
         elif fault == SERVER_RESTART:
             call.is_withdrawn = held.side == "request"
             await self.servers.restart(node, prove, loses_data=False, then=drop)
@@ -307,8 +326,15 @@ class AttemptFaults:
         prove((await node.observe()).process == "absent", f"{name} {ending}")
         await self._programs.restart(name)
 
-    async def _pause(self, held: HeldCall, name: str, prove: Prove) -> None:
+    async def _stall(self, call: Observed) -> None:
+        text = await self._stalls.wait(call)
+        self._waits.hold()
+        if text:
+            self._record(STALLED, {"text": text})
+
+    async def _pause(self, held: HeldCall, call: Observed, prove: Prove) -> None:
         """The request stays held, as if the caller had stopped just before sending it."""
+        name = call.node
         process = self.client if name == CLIENT else self._application.node(name)
         if process is None:
             prove(False, "the command had exited")
@@ -318,7 +344,7 @@ class AttemptFaults:
             if name != CLIENT:
                 is_stopped = (await self._application.node(name).observe()).process == "stopped"
             prove(bool(is_stopped), f"process {'stopped' if is_stopped else 'not stopped'}")
-            await asyncio.sleep(self._settings.stall_s)
+            await self._stall(call)
         finally:
             await process.resume()
         self._application.proxies.release(held)

@@ -25,8 +25,8 @@ from splitbrain.history.op import OpType
 from splitbrain.substrates.sandbox.inside import mark_thread
 from splitbrain.sweeps.assertions import assertion_in, is_assertion
 from splitbrain.sweeps.attempts.attempt import SweepAttempt
+from splitbrain.sweeps.attempts.horizon import PendingCheck
 from splitbrain.sweeps.attempts.loop import BackgroundLoop
-from splitbrain.sweeps.attempts.quiet import PendingCheck
 from splitbrain.sweeps.calls import Control
 
 T = TypeVar("T")
@@ -105,6 +105,8 @@ class Sweep:
         self._outcomes: dict[tuple[int, str], Outcome] = {}
         self._attempt = attempt
         self._loop = loop
+        self._checks: dict[int, Callable[[], Any]] = {}
+        """Those that have passed since the latest action, by their numbers."""
         self._reported: BaseException | None = None
         """The exception of a check that is already in the history."""
         self._around_check: Callable[[], AbstractContextManager[object]] = nullcontext
@@ -130,6 +132,7 @@ class Sweep:
         _require_functions("act", action)
         attempt = self._attempt
         attempt.actions.append("act")
+        self._checks.clear()
         if attempt.schedule.control == Control("double", len(attempt.actions)):
             both = self._race([action, action])
             return replace(max(both, key=bool), double=tuple(map(bool, both)))
@@ -154,6 +157,7 @@ class Sweep:
             raise RequestError(f"race takes 2 to 26 functions, not {len(actions)}")
         attempt = self._attempt
         attempt.actions.append("race")
+        self._checks.clear()
         results = self._race(actions)
         _, order, control = attempt.schedule
         if not (any(results) or attempt.faults.struck or order or control):
@@ -188,7 +192,8 @@ class Sweep:
 
         The check is repeated until then, and its own calls get no faults. It fails by raising
         ``AssertionError``, or by returning a false value other than None. Use the method as a
-        decorator to check immediately.
+        decorator to check immediately. If a fault may have left work pending, the test's last checks
+        must still pass after the application's timers have fired.
         """
         __tracebackhide__ = True
         _require_functions("eventually", check)
@@ -196,20 +201,48 @@ class Sweep:
         wait = PendingCheck(time.monotonic())
         name = _name_of(check, "the check")
         self._record(0, "invoke", CHECK, {"name": name})
+        number, passed = attempt.traffic.stage, Outcome(True)
         while True:
             self._loop.run(attempt.quiet.await_quiet(wait))
-            outcome = _call(partial(self._try, check))
-            wait.has_raised = outcome.error is not None and not is_assertion(outcome.error)
-            if self._loop.run(attempt.quiet.is_decided(wait, has_passed=outcome.ok)):
+            tried, outcome = check, _call(partial(self._try, check))
+            if outcome.ok:
+                passed = outcome
+                tried, outcome = self._try_earlier_checks(wait) or (tried, outcome)
+            error = outcome.error
+            wait.error = "" if error is None else _describe(error).partition("\n")[0]
+            wait.has_raised = error is not None and not is_assertion(error)
+            if self._loop.run(attempt.quiet.is_decided(wait)):
                 break
         value = {"name": name, "waited_s": attempt.quiet.waited_s(wait)}
-        if outcome.error is None:
+        if wait.is_accepted or error is None:
+            self._checks[number] = check
             self._record(0, "ok", CHECK, value)
-            return outcome.value  # type: ignore[no-any-return]
-        kind, text = failure_of(outcome.error)
+            return passed.value  # type: ignore[no-any-return]
+        kind, text = failure_of(error)
+        value["name"] = _name_of(tried, "the check")
+        if wait.passed_s:
+            value["late_s"] = round(max(0, wait.resumed_s - attempt.faults.healed_s), 1)
         self._record(0, kind, CHECK, value, text)
-        self._reported = outcome.error
-        raise outcome.error
+        self._reported = error
+        raise error
+
+    def _try_earlier_checks(
+        self, wait: PendingCheck
+    ) -> tuple[Callable[[], Any], Outcome] | None:
+        """Return one that late damage has broken. The long recording selects those that last."""
+        __tracebackhide__ = True
+        attempt = self._attempt
+        lasting = attempt.traffic.habits.timing.lasting_checks
+        if wait.passed_s:
+            for number in sorted(lasting & self._checks.keys()):
+                outcome = _call(partial(self._try, self._checks[number]))
+                if not outcome.ok:
+                    return self._checks[number], outcome
+        elif attempt.is_long_recording and attempt.horizon.is_last_check():
+            for number, check in self._checks.items():
+                if _call(partial(self._try, check)).ok:
+                    lasting.add(number)
+        return None
 
     def _try(self, check: Callable[[], Any]) -> Any:
         """Call a check. One that returns a false condition instead of asserting must not pass."""

@@ -39,6 +39,8 @@ class StateObserver:
     Attributes:
         idle: what has changed while the application was watched before the test, if it was.
         change: what has changed since the first action, once the test has ended.
+        drift: what has changed in the long recording after its checks had first passed.
+        remembered_s: when ``remember`` was called.
         outputs: the exit status and the output of each command that ``run`` was given.
     """
 
@@ -57,6 +59,9 @@ class StateObserver:
         self._beginning: ApplicationState | None = None
         self.idle: StateChange | None = None
         self.change: StateChange | None = None
+        self.drift: StateChange | None = None
+        self._remembered: ApplicationState | None = None
+        self.remembered_s = 0.0
         self.outputs: dict[Command, tuple[int, str]] = {}
 
     async def begin(self) -> None:
@@ -64,13 +69,33 @@ class StateObserver:
         if self._is_enabled:
             # Equal attempts show which numbers are times, but only if the clock has advanced.
             ended_s = self._traffic.habits.first_ended_s.get(self._schedule, 0.0)
-            await asyncio.sleep(max(0.0, ended_s + 1 - time.monotonic()))
+            await asyncio.sleep(
+                min(1.0, ended_s + 1 - time.monotonic())
+            )  # a copy has its own clock
             self._beginning = await self._read()
 
     async def end_idle_period(self) -> None:
         self.idle = await self._change()
 
+    async def remember(self) -> None:
+        """Keep the current state as the final one, so that what merely expires later is no lead."""
+        self.remembered_s = time.monotonic()
+        if self._beginning is not None:
+            self._remembered = await self._read()
+
+    def forget(self) -> None:
+        """The application has worked again since ``remember``."""
+        self._remembered = None
+
+    @property
+    def read_s(self) -> float:
+        """When the final state was read, or will be."""
+        return self.remembered_s if self._remembered is not None else time.monotonic()
+
     async def end_test(self) -> None:
+        remembered = self._remembered
+        if remembered is not None and self._schedule == NO_FAULTS:
+            self.drift = await asyncio.to_thread(change_between, remembered, await self._read())
         if self._traffic.is_armed:
             self.change = await self._change()
         if self.change is not None:
@@ -101,7 +126,8 @@ class StateObserver:
         beginning, self._beginning = self._beginning, None
         if beginning is None:
             return None
-        change = await asyncio.to_thread(change_between, beginning, await self._read())
+        end = self._remembered if self._remembered is not None else await self._read()
+        change = await asyncio.to_thread(change_between, beginning, end)
         if self._schedule != NO_FAULTS:
             change.beginnings.clear()  # they may be large, and each attempt's change is kept
         return change

@@ -36,6 +36,8 @@ _FILE_GAP_S: Final = 0.15
 """A program that waits for its tracer seems idle, so it counts as busy this long after a change."""
 _RESTART_DELAY_S: Final = 0.2
 _WATCHED_DELAY_S: Final = 1.0
+_BACKOFF: Final = 0.25
+"""While idle time is skipped, a restart waits for this share of its crash loop so far."""
 EXCUSED_EXITS: Final = 3
 """After this many exits, a restart no longer extends the deadline of a check."""
 _LOG: Final = logging.getLogger(__name__)
@@ -49,7 +51,8 @@ class Starts:
         launched_s: when its latest process was launched.
         ready_s: when it last became ready.
         is_hung: whether that process has not become ready in time, and is still alive.
-        exits: how often it has exited by itself. The remaining attributes describe the last exit.
+        first_exit_s: when it first exited by itself.
+        exits: how often it has done so. The remaining attributes describe the last exit.
         failed_launch_s: when that process was launched.
     """
 
@@ -57,6 +60,7 @@ class Starts:
     launched_s: float = 0.0
     ready_s: float = 0.0
     is_hung: bool = False
+    first_exit_s: float = 0.0
     exits: int = 0
     failed_launch_s: float = 0.0
     exit_code: int = 0
@@ -265,7 +269,7 @@ class Programs:
         while True:
             if first_launch is None and node.state().status == "exited":
                 await self._note_exit(name)
-                await asyncio.sleep(_WATCHED_DELAY_S if self._is_watched else _RESTART_DELAY_S)
+                await asyncio.sleep(self._restart_delay_s(starts))
             if node.state().status != "running":
                 starts.launched_s = time.monotonic()
                 starts.is_hung = False
@@ -292,6 +296,12 @@ class Programs:
         if self._exits <= EXCUSED_EXITS:
             self.recovered_s = starts.ready_s
 
+    def _restart_delay_s(self, starts: Starts) -> float:
+        delay_s = _WATCHED_DELAY_S if self._is_watched else _RESTART_DELAY_S
+        if starts.exits > EXCUSED_EXITS and self._application.clock.is_started:
+            return max(delay_s, _BACKOFF * (time.monotonic() - starts.first_exit_s))
+        return delay_s
+
     async def _note_exit(self, name: str) -> None:
         node, starts = self._application.node(name), self.starts[name]
         self._exits += 1
@@ -299,6 +309,7 @@ class Programs:
         if not (self._is_watched and starts.exits):
             self._on_exit(name)
         starts.exit_code, starts.exit_log = await node.exit_code(), await node.log_tail()
+        starts.first_exit_s = starts.first_exit_s or time.monotonic()
         starts.exits += 1
         starts.failed_launch_s = starts.launched_s
         await self._fail(name, "it exited before the test began")

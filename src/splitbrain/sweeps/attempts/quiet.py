@@ -14,34 +14,21 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Final
 
 from splitbrain.nemesis.triggers.call_points import CallPoint
 from splitbrain.sweeps.applications.application import SweptApplication
 from splitbrain.sweeps.attempts.faults import AttemptFaults
+from splitbrain.sweeps.attempts.horizon import Horizon, PendingCheck
 from splitbrain.sweeps.attempts.programs import POLL_S, Programs
+from splitbrain.sweeps.attempts.waiting import RECHECK_S, AttemptWaits
 from splitbrain.sweeps.calls import Observed
 from splitbrain.sweeps.observing.passivity import Passivity
 from splitbrain.sweeps.observing.traffic import AttemptTraffic
 from splitbrain.sweeps.settings import ENDLESS, PATIENCE, SweepSettings
 
-_RECHECK_S: Final = 0.25
-
-
-@dataclass
-class PendingCheck:
-    """One ``eventually`` check in progress.
-
-    Attributes:
-        began_s: the monotonic time at which it began.
-        tried_s: when the latest try began.
-        has_raised: whether that try ended with an exception other than an assertion.
-    """
-
-    began_s: float
-    tried_s: float = 0.0
-    has_raised: bool = False
+_DISTURBED_S: Final = 1.0
+"""How much of a stall is skipped before the sweep looks for its end."""
 
 
 class Quiet:
@@ -49,7 +36,6 @@ class Quiet:
 
     Args:
         recorded: the call that was at each point in earlier attempts.
-        patience: how many times ``recovery_s`` a failing check gets.
 
     Attributes:
         is_checked: whether a check has passed since the latest action.
@@ -66,7 +52,8 @@ class Quiet:
         passivity: Passivity,
         *,
         recorded: Mapping[CallPoint, Observed],
-        patience: int,
+        horizon: Horizon,
+        waits: AttemptWaits,
     ) -> None:
         self._application = application
         self._settings = settings
@@ -75,7 +62,8 @@ class Quiet:
         self._faults = faults
         self._habits = traffic.habits
         self._recorded = recorded
-        self._patience = patience
+        self._horizon = horizon
+        self._waits = waits
         self.is_checked = False
         self.is_settled = True
         self._passivity = passivity
@@ -93,7 +81,7 @@ class Quiet:
         if not self._active_programs:
             return 0.0
         if self._faults.struck and self._traffic.has_unfinished_work():  # a timer may retry it
-            return max(settings.quiet_s, settings.recovery_s)
+            return max(settings.quiet_s, settings.period_s)
         return settings.quiet_s
 
     def is_disturbed(self) -> bool:
@@ -120,7 +108,7 @@ class Quiet:
         return max(times_s, default=None)
 
     def _is_waiting(self) -> bool:
-        has_call = self._traffic.is_waiting(self._ago_ns(self._settings.recovery_s))
+        has_call = self._traffic.is_waiting(self._ago_ns(self._settings.period_s))
         return has_call or bool(self._programs.starting)
 
     def _quiet_in(self, wait: PendingCheck) -> float:
@@ -129,9 +117,9 @@ class Quiet:
         now_s = time.monotonic()
         if self._is_waiting():
             return POLL_S
-        is_fault_due = self._due_s() is not None
-        if is_fault_due and now_s < self._calm_since(wait) + self._settings.recovery_s:
-            return POLL_S
+        due_in_s = self._calm_since(wait) + self._settings.period_s - now_s
+        if self._due_s() is not None and due_in_s > 0:
+            return due_in_s
         last_s = max(traffic.active_s, self._faults.healed_s, self._programs.recovered_s)
         return last_s + self._quiet_s - now_s
 
@@ -142,45 +130,73 @@ class Quiet:
         and postpones the deadline, up to a limit. The deadline also allows for twice the longest
         work that a study has measured.
         """
-        calm_s = self._calm_since(wait)
-        recovery_s = self._settings.recovery_s
+        calm_s = max(self._calm_since(wait), wait.resumed_s)
+        period_s = self._settings.period_s
         if self._is_waiting():
-            return time.monotonic() > calm_s + PATIENCE * recovery_s
+            return time.monotonic() > calm_s + PATIENCE * period_s
         periods = ENDLESS if self._traffic.is_learning else PATIENCE
-        limit_s = calm_s + (periods - 1) * recovery_s  # _repetition_s adds the last period
+        limit_s = calm_s + (periods - 1) * period_s  # _repetition_s adds the last period
         progress_s = min(self._traffic.novel_s, limit_s)
         latest_s = max(progress_s, calm_s + 2 * self._habits.work_s)
         return time.monotonic() > latest_s + self._repetition_s
 
     @property
     def _repetition_s(self) -> float:
-        return max(self._settings.recovery_s, 2 * self._quiet_s)
+        return max(self._settings.period_s, 2 * self._quiet_s)
 
     def _ago_ns(self, seconds: float) -> int:
         return self._traffic.time_ns() - round(seconds * 1e9)
 
     async def await_quiet(self, wait: PendingCheck) -> None:
         """Wait until a check should be tried."""
-        await asyncio.sleep(wait.tried_s + _RECHECK_S - time.monotonic())
+        await self._await_next_try(wait)
         while self.is_disturbed() or not self._is_late(wait):
-            delay_s = POLL_S if self.is_disturbed() else self._quiet_in(wait)
+            delay_s = _DISTURBED_S if self.is_disturbed() else self._quiet_in(wait)
             if delay_s > 0:
-                await asyncio.sleep(min(delay_s, _RECHECK_S))
+                await self._waits.wait(delay_s)
             elif await self._application.is_busy(self._active_programs):
                 await asyncio.sleep(POLL_S)
             else:
                 break
         wait.tried_s = time.monotonic()
+        wait.next_s = wait.tried_s + RECHECK_S
 
-    async def is_decided(self, wait: PendingCheck, *, has_passed: bool) -> bool:
-        """Return whether the latest try of a check is final."""
+    async def await_calm(self) -> None:
+        while self.is_disturbed():
+            await self._waits.wait(_DISTURBED_S)
+
+    async def _await_next_try(self, wait: PendingCheck) -> None:
+        """A long pause ends if the application works again, or if idle time cannot be skipped."""
+        is_long = wait.next_s > wait.tried_s + RECHECK_S
+        await self._waits.sleep(wait.tried_s + RECHECK_S - time.monotonic())
+        while is_long and self._traffic.active_s <= wait.tried_s:
+            end_s = min(wait.next_s, self._calm_since(wait) + self._horizon.length_s)
+            if time.monotonic() >= end_s or self.is_disturbed():
+                return
+            await self._waits.wait(end_s - time.monotonic())
+        if is_long:
+            wait.resumed_s = self._traffic.active_s
+
+    async def is_decided(self, wait: PendingCheck) -> bool:
+        """Return whether the check is over, after a try."""
         await self._application.proxies.catch_up()
         if self.is_disturbed():
             return False
-        if not has_passed:
-            is_disconnected = wait.has_raised and self._faults.servers.has_ended_own_connection
-            deadline_s = self._settings.recovery_s * (1 if is_disconnected else self._patience)
-            return wait.tried_s > self._calm_since(wait) + deadline_s
+        if wait.error:
+            is_over = self._horizon.ends_with_failure(wait, self._calm_since(wait))
+        else:
+            is_over = self._counts(wait) and await self._horizon.ends_with_pass(
+                wait, self._calm_since(wait)
+            )
+        if wait.is_accepted:
+            self._traffic.stage += 1
+            self.is_checked = True
+            self.is_settled &= wait.is_settled
+        return is_over
+
+    def _counts(self, wait: PendingCheck) -> bool:
+        """Whether a try that has passed was made when the application had finished its work."""
+        wait.is_settled = True
         was_active_during_try = self._traffic.active_s > wait.tried_s
         if was_active_during_try or self._quiet_in(wait) > 0:
             if not self._is_late(wait):
@@ -188,14 +204,12 @@ class Quiet:
             if self._traffic.is_learning:
                 self._traffic.learn_polls(self._ago_ns(self._repetition_s))
             else:
-                self.is_settled = False
+                wait.is_settled = False
         elif self._traffic.is_learning:
             self._habits.work_s = max(
                 self._habits.work_s, self._traffic.active_s - wait.began_s
             )
             self._traffic.review_polls(self._ago_ns(self._quiet_s))
-        self._traffic.stage += 1
-        self.is_checked = True
         return True
 
     def waited_s(self, wait: PendingCheck) -> float:

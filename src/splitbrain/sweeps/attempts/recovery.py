@@ -20,12 +20,14 @@ from splitbrain.masking import mask
 from splitbrain.sweeps.applications.application import SweptApplication
 from splitbrain.sweeps.attempts.faults import AttemptFaults
 from splitbrain.sweeps.attempts.history import AttemptHistory
+from splitbrain.sweeps.attempts.horizon import Horizon
 from splitbrain.sweeps.attempts.programs import (
     EXCUSED_EXITS,
     GAP_S,
     POLL_S,
     Programs,
 )
+from splitbrain.sweeps.attempts.waiting import AttemptWaits
 from splitbrain.sweeps.planning.failed_starts import FailedStart
 from splitbrain.sweeps.settings import PATIENCE
 
@@ -47,6 +49,8 @@ class Recovery:
         application: SweptApplication,
         programs: Programs,
         faults: AttemptFaults,
+        waits: AttemptWaits,
+        horizon: Horizon,
         *,
         recovery_s: float,
         is_confirmation: bool,
@@ -54,6 +58,8 @@ class Recovery:
         self._application = application
         self._programs = programs
         self._faults = faults
+        self._waits = waits
+        self._horizon = horizon
         self._recovery_s = recovery_s
         self._is_confirmation = is_confirmation
 
@@ -95,7 +101,7 @@ class Recovery:
                 may_restart = self._faults.is_active and bool(programs.killed)
                 if not may_restart and "recovering" not in states.values():
                     break
-                await asyncio.sleep(POLL_S)
+                await self._waits.wait(max(POLL_S, self._since_fault_s / 100))
         down = [node for node, state in states.items() if state == "down"]
         services = self._application.services
         killed = {node for service in programs.killed for node in services[service]}
@@ -106,6 +112,10 @@ class Recovery:
             return []
         return [self._describe(node, logs[node]) for node in down]
 
+    @property
+    def _since_fault_s(self) -> float:
+        return time.monotonic() - self._faults.healed_s
+
     def _state(self, node: str) -> _State:
         starts = self._programs.starts[node]
         if node not in self._programs.starting:
@@ -115,12 +125,15 @@ class Recovery:
                 return "up"
         if self._faults.is_active:
             return "recovering"
+        horizon_s = self._horizon.length_s if self._waits.can_skip else 0.0
         if starts.is_hung:
-            return "down"
+            return "down" if self._since_fault_s > horizon_s else "recovering"
         limit_s = PATIENCE * self._recovery_s
         is_job = starts.exit_code == 0 and not starts.has_port
         if self._is_confirmation and not is_job:
             limit_s = max(limit_s, self._application.ready_s(node))
+        if not is_job:
+            limit_s = max(limit_s, horizon_s)
         is_late = starts.failed_launch_s > self._faults.healed_s + limit_s
         if is_late and starts.exits > EXCUSED_EXITS:
             return "finished" if is_job else "down"

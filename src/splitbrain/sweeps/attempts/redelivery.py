@@ -84,15 +84,15 @@ class Redeliveries:
             return len(self._namesakes(ack)) >= usual or has_stalled
 
         await self._sleep_until(is_due)
-        await self._wait_for(self._is_silent, settings.recovery_s)
+        await self._wait_for(self._is_silent, settings.period_s)
         earlier = len(later_acks())
         await self._programs.kill(ack.node)
         await self._programs.restart(ack.node)
-        await self._wait_for(lambda: any(later_acks()[earlier:]), settings.recovery_s)
+        await self._wait_for(lambda: any(later_acks()[earlier:]), settings.period_s)
         if not any(later_acks()):
             self.obstacle = (
                 f"{ack.name.caller} did not take the old message again within "
-                f"{settings.recovery_s:g} s; see recovery_s"
+                f"{settings.period_s:g} s; see recovery_s"
             )
             prove(False, self.obstacle)
             return False
@@ -112,7 +112,7 @@ class Redeliveries:
             copies = self._namesakes(request)[earlier:]
             return bool(copies) and copies[0] not in self._traffic.pending.values()
 
-        await self._wait_for(has_ended, PATIENCE * self._settings.recovery_s)
+        await self._wait_for(has_ended, PATIENCE * self._settings.period_s)
         copies = self._namesakes(request)[earlier:]
         result = next(
             (f"got status {copy.status}" for copy in copies if copy.status), "got no reply"

@@ -6,13 +6,14 @@ that has changed nothing can be repeated, because the test must still see it tak
 
 from __future__ import annotations
 
-import asyncio
 import time
 from typing import Final
 
 from splitbrain.sweeps.applications.application import SweptApplication
 from splitbrain.sweeps.attempts.effects import has_changed_nothing
 from splitbrain.sweeps.attempts.faults import AttemptFaults
+from splitbrain.sweeps.attempts.horizon import Horizon
+from splitbrain.sweeps.attempts.waiting import AttemptWaits
 from splitbrain.sweeps.calls import CLIENT, Observed
 from splitbrain.sweeps.observing.traffic import AttemptTraffic
 
@@ -33,12 +34,14 @@ class ActionRepetition:
         application: SweptApplication,
         traffic: AttemptTraffic,
         faults: AttemptFaults,
-        limit_s: float,
+        waits: AttemptWaits,
+        horizon: Horizon,
     ) -> None:
         self._application = application
         self._traffic = traffic
         self._faults = faults
-        self._limit_s = limit_s
+        self._waits = waits
+        self._horizon = horizon
         self._began_s = time.monotonic()
         self._first_call = self._latest_call = len(traffic.calls)
         self.tries = 0
@@ -51,7 +54,10 @@ class ActionRepetition:
     async def may_try_again(self) -> bool:
         """Call this after each try that has failed."""
         self.tries += 1
-        await asyncio.sleep(min(self.tries * _FIRST_DELAY_S, _DELAY_MAX_S))
+        delay_s = min(self.tries * _FIRST_DELAY_S, _DELAY_MAX_S)
+        if self._waits.can_skip:
+            delay_s = max(delay_s, min(self.waited_s, self._horizon.patience_s) / 4)
+        await self._waits.sleep(delay_s)
         await self._application.proxies.catch_up()
         calls, servers = self._traffic.calls, self._faults.servers
         requests = [call for call in calls[self._latest_call :] if call.node == CLIENT]
@@ -63,7 +69,7 @@ class ActionRepetition:
                 f"whether an action that failed after a restart of {servers.restarted} works again"
             )
             return False
-        self.is_exhausted = self.tries > 1 and self.waited_s > self._limit_s
+        self.is_exhausted = self.tries > 1 and self.waited_s > self._horizon.patience_s
         return not self.is_exhausted
 
 

@@ -7,7 +7,6 @@ from typing import NamedTuple
 
 from splitbrain.results.sweeps import Purpose
 from splitbrain.sweeps.calls import AttemptSchedule, Observed
-from splitbrain.sweeps.settings import PATIENCE
 from splitbrain.sweeps.states.tables import Command
 
 
@@ -33,6 +32,7 @@ class NextAttempt(NamedTuple):
         choose_fault: gets each request of an action while it is held, until it returns the name of
             a fault for that call. It takes the place of the schedule's steps.
         compares: if false, the state is not read.
+        look_ahead_s: for the long recording, how long it waits after the test's last check.
     """
 
     schedule: AttemptSchedule
@@ -43,15 +43,9 @@ class NextAttempt(NamedTuple):
     commands: Sequence[Command] = ()
     choose_fault: Callable[[Observed], str] | None = None
     compares: bool = True
+    look_ahead_s: float = 0.0
 
     @property
     def is_repetition(self) -> bool:
         """Whether it repeats an attempt that has not passed. It then takes no shortcuts."""
         return self.purpose in ("retry", "confirmation")
-
-    @property
-    def patience(self) -> int:
-        """How many times ``recovery_s`` a failing check gets. It is expected to fail in a control."""
-        if self.schedule.control:
-            return 0
-        return 1 if self.purpose == "confirmation" else PATIENCE

@@ -12,6 +12,7 @@ from splitbrain.substrates.proxy import LinkState
 from splitbrain.sweeps.applications.application import SweptApplication
 from splitbrain.sweeps.attempts.disk_faults import Prove
 from splitbrain.sweeps.attempts.programs import POLL_S, Programs
+from splitbrain.sweeps.attempts.waiting import AttemptWaits
 from splitbrain.sweeps.calls import CLIENT
 from splitbrain.sweeps.observing.traffic import AttemptTraffic
 from splitbrain.sweeps.settings import PATIENCE, SweepSettings
@@ -37,6 +38,7 @@ class ServerFaults:
         settings: SweepSettings,
         programs: Programs,
         traffic: AttemptTraffic,
+        waits: AttemptWaits,
         *,
         is_repetition: bool,
     ) -> None:
@@ -44,6 +46,7 @@ class ServerFaults:
         self._settings = settings
         self._programs = programs
         self._traffic = traffic
+        self._waits = waits
         self._is_repetition = is_repetition
         self.restarted = ""
         self.has_ended_own_connection = False
@@ -96,22 +99,26 @@ class ServerFaults:
     async def await_listeners(self) -> None:
         """Let the programs reconnect and subscribe again, before an action sends them a message.
 
-        A pool may reopen its connections only on demand, so after ``recovery_s`` one suffices.
+        A pool may reopen its connections only on demand, so after one period a single one suffices.
         """
         listening, self._listening = self._listening, {}
         if not listening:
             return
-        recovery_s = self._settings.recovery_s
-        while (waited_s := time.monotonic() - self._restarted_s) < PATIENCE * recovery_s:
+        settings, waits = self._settings, self._waits
+        period_s = settings.period_s
+        limit_s = max(PATIENCE * period_s, self._traffic.habits.timing.horizon_s(settings))
+        while (waited_s := time.monotonic() - self._restarted_s) < limit_s:
             counts = await self._application.proxies.counts()
-            accepts_one = waited_s > recovery_s and not self._is_repetition
-            if all(
+            is_overdue = waited_s > PATIENCE * period_s
+            accepts_one = is_overdue or (waited_s > period_s and not self._is_repetition)
+            is_listening = all(
                 counts[link].open >= (1 if accepts_one else usual)
                 for link, usual in listening.items()
-            ):
+            )
+            if is_listening or (is_overdue and not waits.can_skip):
                 break
-            await asyncio.sleep(POLL_S)
-        await asyncio.sleep(recovery_s if self._is_repetition else self._settings.quiet_s)
+            await waits.wait(max(POLL_S, waited_s / 10))
+        await waits.sleep(period_s if self._is_repetition else settings.quiet_s)
 
     async def lag(self, service: str, prove: Prove, *, then: Callable[[], None]) -> None:
         """Hold all replicas for ``stall_s`` and until the action ends, unless it waits for them."""
@@ -120,10 +127,10 @@ class ServerFaults:
             positions = await replicas.positions()
             then()
             began_s = time.monotonic()
-            await asyncio.sleep(settings.stall_s / 2)
+            await asyncio.sleep(settings.short_stall_s / 2)
             written = await replicas.primary_position()
-            await asyncio.sleep(settings.stall_s / 2)
-            latest_s = began_s + PATIENCE * settings.recovery_s
+            await asyncio.sleep(settings.short_stall_s / 2)
+            latest_s = began_s + PATIENCE * settings.period_s
             while self._traffic.actions and time.monotonic() < latest_s:  # noqa: ASYNC110
                 await asyncio.sleep(POLL_S)
             seconds = time.monotonic() - began_s

@@ -9,6 +9,7 @@ from splitbrain.sweeps.applications.application import SweptApplication
 from splitbrain.sweeps.attempts.observer import StateObserver
 from splitbrain.sweeps.attempts.quiet import Quiet
 from splitbrain.sweeps.attempts.request import Study
+from splitbrain.sweeps.attempts.waiting import AttemptWaits
 from splitbrain.sweeps.calls import Observed
 from splitbrain.sweeps.observing.traffic import AttemptTraffic
 from splitbrain.sweeps.observing.views import look_up_catalog
@@ -24,11 +25,16 @@ class AttemptStudy:
     """
 
     def __init__(
-        self, study: Study | None, application: SweptApplication, traffic: AttemptTraffic
+        self,
+        study: Study | None,
+        application: SweptApplication,
+        traffic: AttemptTraffic,
+        waits: AttemptWaits,
     ) -> None:
         self._study = study
         self._application = application
         self._traffic = traffic
+        self._waits = waits
         self._gap_began_s = 0.0
         self.trailing_calls: list[Observed] = []
         self.paused_calls: list[Observed] = []
@@ -43,7 +49,7 @@ class AttemptStudy:
         traffic.habits.idle.begin_attempt()
         since_ns = traffic.time_ns()
         traffic.is_watching = True
-        await asyncio.sleep(self._study.idle_s)
+        await self._waits.sleep(self._study.idle_s)
         traffic.is_watching = False
         traffic.learn_blocking_calls((since_ns + traffic.time_ns()) // 2)
         await observer.end_idle_period()
@@ -52,7 +58,7 @@ class AttemptStudy:
         action_index = len(self.gaps_s)
         if self._study and action_index < len(self._study.pauses_s):
             calls_before = len(self._traffic.all_calls)
-            await asyncio.sleep(self._study.pauses_s[action_index])
+            await self._waits.sleep(self._study.pauses_s[action_index])
             self.paused_calls += self._traffic.all_calls[calls_before:]
 
     def begin_gap(self) -> None:

@@ -12,6 +12,7 @@ from splitbrain.results.sweeps import AttemptResult
 from splitbrain.sweeps.applications.application import Bypass
 from splitbrain.sweeps.attempts.attempt import SweepAttempt
 from splitbrain.sweeps.calls import ActionKind, AttemptSchedule, Observed, RaceChoice
+from splitbrain.sweeps.observing.timing import SHORT_HORIZON_S
 from splitbrain.sweeps.planning.findings import Finished
 from splitbrain.sweeps.states.leads import AttemptOutcome
 
@@ -49,6 +50,8 @@ class AttemptTrace:
         killed: the programs that its faults have killed.
         limits: what its faults have left untested.
         test_s: the time from the end of the startup to the end of the attempt.
+        checks: how many ``eventually`` checks have passed.
+        clock_obstacle: why it has given up skipping idle time, or "".
         has_swallowed_assertion: whether an assertion has failed inside an action.
         outcome: what it has done to the state, if that was read.
         check: whether the test has objected to the result of its actions. An exception counts as
@@ -70,6 +73,8 @@ class AttemptTrace:
     passive_calls: Collection[Name] = ()
     killed: Collection[str] = ()
     test_s: float = 0.0
+    checks: int = 0
+    clock_obstacle: str = ""
     has_tracer: bool = False
     has_swallowed_assertion: bool = False
     is_inspected: bool = True
@@ -98,6 +103,8 @@ class AttemptTrace:
             passive_calls=attempt.passivity.violations,
             killed=attempt.programs.killed,
             test_s=(attempt.traffic.time_ns() - attempt.ready_ns) / 1e9,
+            checks=traffic.stage,
+            clock_obstacle=attempt.waits.obstacle or attempt.application.clock.obstacle,
             has_tracer=attempt.has_tracer,
             has_swallowed_assertion=any(error.startswith("AssertionError") for error in errors),
             is_inspected=bool(traffic.stage or traffic.is_inspected),
@@ -155,6 +162,8 @@ def _outcome_of(attempt: SweepAttempt, finished: Finished) -> AttemptOutcome | N
         acknowledged=attempt.history.acknowledged,
         change=attempt.observer.change,
         idle=attempt.observer.idle,
+        drift=attempt.observer.drift,
+        is_late=attempt.observer.read_s > attempt.traffic.armed_s + SHORT_HORIZON_S,
         has_restart=has_exit
         or bool(attempt.programs.killed or attempt.faults.servers.restarted),
         is_serial=all(

@@ -4,6 +4,8 @@ A fault finds its call by name and occurrence, so a call must get the same numbe
 How often a check is tried, and how often the application polls, depends on timing. The calls of
 checks are therefore not numbered, and a call that shares its name with idle ones has a number that
 skips them.
+
+A long wait has thousands of idle calls, and slower *routines* such as heartbeats. Neither are kept.
 """
 
 from __future__ import annotations
@@ -35,10 +37,14 @@ from splitbrain.sweeps.calls import (
 )
 from splitbrain.sweeps.observing.exclusions import Exclusions
 from splitbrain.sweeps.observing.idle import IdleCalls
+from splitbrain.sweeps.observing.timing import SHORT_HORIZON_S, Timing
 from splitbrain.sweeps.observing.views import CatalogLookup
 
 _CLEANUP_S: Final = 0.1
 """How long after answering a check a service may still make calls on its behalf."""
+_ROUTINE_COUNT: Final = 10
+"""A kind of call is a routine once it has occurred this often in a long wait, besides its retries."""
+_RETRIES: Final = 3
 _DATABASES: Final = ("postgres", "mysql", "mongodb")
 
 
@@ -76,6 +82,7 @@ class Habits:
         reads_own_write: whether the actions end with a read by the test, after a write.
         first_ended_s: when the first attempt with each schedule that has no fault or order ended.
         queues: the names that may be those of a broker's queues.
+        timing: how long the attempts wait, and what happens meanwhile.
     """
 
     exclusions: Exclusions
@@ -94,6 +101,7 @@ class Habits:
     reads_own_write: bool = False
     first_ended_s: dict[AttemptSchedule, float] = field(default_factory=dict)
     queues: set[str] = field(default_factory=set)
+    timing: Timing = field(default_factory=Timing)
 
     @property
     def catalog(self) -> SqlCatalog:
@@ -116,6 +124,7 @@ class AttemptTraffic:
     Args:
         began_ns: the monotonic time at which the attempt began.
         is_learning: whether the attempt learns which calls are idle.
+        horizon_s: the longest wait of the attempt.
 
     Attributes:
         all_calls: every call that the proxy has reported.
@@ -140,7 +149,13 @@ class AttemptTraffic:
     """
 
     def __init__(
-        self, application: SweptApplication, habits: Habits, began_ns: int, *, is_learning: bool
+        self,
+        application: SweptApplication,
+        habits: Habits,
+        began_ns: int,
+        *,
+        is_learning: bool,
+        horizon_s: float = 0.0,
     ) -> None:
         self._links = application.links
         self.habits = habits
@@ -170,6 +185,12 @@ class AttemptTraffic:
         self._counts = Counter[CallPoint]()
         """The number of calls so far, by the point of the first of them."""
         self._observed_until: dict[str, float] = {}
+        self._has_long_waits = horizon_s > SHORT_HORIZON_S
+        self._is_in_long_wait = False
+        self._expects_routines = False
+        self._late_kinds = Counter[tuple[Name, str]]()
+        self._unlisted: set[Observed] = set()
+        """The pending calls of a long wait, which are kept only if they turn out to be work."""
 
     def time_ns(self) -> int:
         """Return the time since the attempt began."""
@@ -190,6 +211,8 @@ class AttemptTraffic:
         call = self.pending.pop(held.number, None) or self._new_call(held)
         if call.is_notice:
             return call, []
+        if call in self._unlisted and self._stays_unlisted(held, call):
+            return call, []
         if call.is_file and not call.is_idle:
             self.changed_s[call.node] = held.time_ns / 1e9
         if self.actions:
@@ -200,6 +223,8 @@ class AttemptTraffic:
         else:
             points = self._observe_ending(held, call)
         has_ended = held.number not in self.pending
+        if has_ended and self._is_in_long_wait and not call.is_observer:
+            self._late_kinds[call.kind] += 1
         if has_ended and self.is_watching and not (call.is_observer or call.is_startup):
             self.habits.idle.learn(call)
             call.is_idle = True
@@ -226,10 +251,49 @@ class AttemptTraffic:
         call.is_idle = call.is_poll = self.habits.idle.includes(call)
         call.is_observer = self._is_observer(call)
         call.is_startup = self._is_startup(call)
+        is_handling = any(pending.target == node for pending in self.pending.values())
+        call.is_background = not (
+            node == CLIENT or is_handling or call.is_startup or call.is_file
+        )
         if call.is_observer:
             self.is_inspected = True
-        self.all_calls.append(call)
+        if self._is_in_long_wait and self._may_be_routine(call):
+            call.is_idle = call.is_poll = True
+            self._unlisted.add(call)
+        else:
+            self.all_calls.append(call)
         return call
+
+    def begin_long_wait(self, *, is_work_done: bool = False) -> None:
+        """Until the test's work is done or has got its fault, any unknown call may belong to it."""
+        self._is_in_long_wait = self._has_long_waits
+        self._expects_routines |= is_work_done or self.has_fault
+
+    def _may_be_routine(self, call: Observed) -> bool:
+        if call.is_notice or call.is_observer:
+            return False
+        if call.is_idle or call.is_excluded:
+            return True
+        return any(self._is_routine((call.name, outcome)) for outcome in ("", "empty", "data"))
+
+    def _is_routine(self, kind: tuple[Name, str]) -> bool:
+        timing = self.habits.timing
+        is_frequent = self._late_kinds[kind] >= _ROUTINE_COUNT + _RETRIES * timing.work[kind[0]]
+        return self._expects_routines and (is_frequent or kind in timing.routines)
+
+    def _stays_unlisted(self, held: HeldCall, call: Observed) -> bool:
+        """Follow a call that may be idle or a routine. Its reply decides that."""
+        if held.side == "request" and call.has_reply:
+            self.pending[held.number] = call
+            return True
+        self._unlisted.remove(call)
+        if held.side != "reply" or call.is_excluded:
+            return True
+        call.outcome, call.reply_digests = held.outcome, held.reply_digests
+        if self.habits.idle.includes(call) or self._is_routine(call.kind):
+            return True
+        self.all_calls.append(call)
+        return False
 
     def _observe_request(self, held: HeldCall, call: Observed) -> list[CallPoint]:
         if held.signature == CONNECT:
@@ -347,6 +411,7 @@ class AttemptTraffic:
         if not self.is_armed:
             self.armed_s = time.monotonic()
         self.actions += 1
+        self._is_in_long_wait = self._expects_routines = False
         self._observed_until.clear()
 
     def end_action(self) -> None:
@@ -371,7 +436,7 @@ class AttemptTraffic:
     def has_unfinished_work(self) -> bool:
         """Whether a write of the recordings has not been confirmed, so that a timer may retry it."""
         confirmed = Counter(
-            call.name for call in self.calls if _is_confirmed(call) and not call.is_idle
+            call.name for call in self.calls if is_confirmed(call) and not call.is_idle
         )
         expected = Counter(call.name for call in self.habits.writes if call.stage <= self.stage)
         return not expected <= confirmed
@@ -405,7 +470,7 @@ class AttemptTraffic:
         return [call for call in self.calls if call.sent_ns > since_ns and call not in waiting]
 
 
-def _is_confirmed(call: Observed) -> bool:
+def is_confirmed(call: Observed) -> bool:
     """Whether the caller has received a successful reply, or has sent a call that needs none."""
     is_reply_lost = FAULT_SIDES.get(call.fault) == AFTER
     if is_reply_lost or call.outcome == "error":

@@ -95,7 +95,7 @@ class Triggers:
 
     def action(self, step: FaultStep) -> Action:
         """Return the action of a fault that affects no process."""
-        name, stall_s = step.point.name, self._settings.stall_s
+        name, stall_s = step.point.name, self._settings.short_stall_s
         if step.fault == WEBHOOK_REDELIVERY:
             return Action(ending="copy")
         if step.fault == REDELIVERY:

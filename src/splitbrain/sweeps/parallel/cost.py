@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
@@ -12,6 +11,7 @@ from splitbrain.results.sweeps import DEPTHS
 from splitbrain.results.text import and_list, count, plural
 from splitbrain.results.verdict_layout import Label
 from splitbrain.runner.pool import cpu_usage, free_memory
+from splitbrain.sweeps.applications.clock import real_time_s
 from splitbrain.sweeps.attempts.trace import AttemptTimes
 from splitbrain.sweeps.calls import (
     CLIENT,
@@ -42,6 +42,8 @@ _STALLS: Final = (
 )
 _PROCESS_START_S: Final = 3.0
 """How long a copy's process takes to reach its test."""
+_LOOKING_SHARE: Final = 0.4
+"""The share of the horizon that a fault at a program's call takes on average."""
 _SAVING_MIN: Final = 0.1
 """The share of the time that a setting must save to be suggested."""
 
@@ -63,31 +65,37 @@ class Meter:
         phases: those of the shortest such attempt.
         cpu_share: the share of the machine's CPU time that was used during that attempt.
         copy_start_s: an estimate of the time until a new copy can make a planned attempt.
+        look_ahead_s: the time of a wait until the horizon.
         used_bytes: how much the free memory has fallen since the sweep began.
     """
 
     def __init__(self, settings: SweepSettings) -> None:
         self._settings = settings
         self._free_bytes = free_memory()
-        self._began_s = time.monotonic()
+        self._began_s = real_time_s()
         self._usage = cpu_usage()
         self.phases = Phases()
         self.cpu_share = 0.0
         self.copy_start_s = 0.0
+        self.look_ahead_s = 0.0
         self.used_bytes = 0
 
     def note_memory(self) -> None:
         """Call this while the programs are running."""
         self.used_bytes = max(self.used_bytes, self._free_bytes - free_memory())
 
-    def add(self, times: AttemptTimes) -> None:
+    def add(self, times: AttemptTimes, *, is_skipped: bool) -> None:
         """Measure the time since the previous call. The attempt's programs must have stopped."""
-        now_s = time.monotonic()
+        if is_skipped and not any(self.phases):  # only the times before its first wait are real
+            self.phases = Phases(
+                times.launched_ns / 1e9, (times.ready_ns - times.launched_ns) / 1e9
+            )
+        now_s = real_time_s()
         busy_s, total_s = cpu_usage()
         seconds = now_s - self._began_s
         if not self.copy_start_s:
             self.copy_start_s = _PROCESS_START_S + seconds
-        if not any(self.phases) or seconds < sum(self.phases):
+        if not is_skipped and (not any(self.phases) or seconds < sum(self.phases)):
             self.phases = Phases(
                 reset=times.launched_ns / 1e9,
                 start=(times.ready_ns - times.launched_ns) / 1e9,
@@ -106,14 +114,16 @@ class Meter:
         return sum(usual_s + sum(map(self._fault_s, schedule.steps)) for schedule in schedules)
 
     def _fault_s(self, step: FaultStep) -> float:
-        seconds = self._settings.stall_s if step.fault in _STALLS else 0.0
+        seconds = self._settings.short_stall_s if step.fault in _STALLS else 0.0
+        if step.point.name.caller != CLIENT:
+            seconds += _LOOKING_SHARE * self.look_ahead_s
         kills_caller = step.fault == "kill" and step.point.name.caller != CLIENT
         if kills_caller or step.fault in ("callee-kill", "power", GRACEFUL_STOP, REDELIVERY):
             seconds += self.phases.start
         if step.fault in RESTARTS:
-            seconds += self._settings.recovery_s
+            seconds += self._settings.period_s
         if step.point.is_startup:
-            seconds += self._settings.recovery_s
+            seconds += self._settings.period_s
         return seconds
 
     def projected_s(self, schedules: Sequence[AttemptSchedule], jobs: int) -> float:
@@ -163,6 +173,9 @@ class Estimate:
             Label.DETAIL,
             f"an attempt takes {sum(phases):.1f} s without a fault: {and_list(parts)}",
         )
+        if look_ahead_s := self._meter.look_ahead_s:
+            text = f"if a fault leaves work pending, looking ahead adds up to {duration(look_ahead_s)}"
+            yield Remark("", text)
         time_s = self._time_s(self._within(plan.depth))
         minutes = self._trials.settings.minutes
         if elapsed_s + time_s > 60 * minutes:

@@ -317,7 +317,9 @@ class Jobs:
             self._habits.random_names = self._trials.habits.random_names
             assignment = assign(self._trials, request)._replace(habits=self._habits)
         settings = self._trials.settings
-        waits_s = PATIENCE * settings.recovery_s + settings.stall_s
+        waits_s = (
+            PATIENCE * settings.period_s + settings.short_stall_s + 2 * self._meter.look_ahead_s
+        )
         limit_s = _HUNG_S + 10 * (self._meter.copy_start_s + waits_s)
         with self._neighbors.running(is_alone=False):
             return process.make(assignment, limit_s)

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import contextlib
 import math
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from splitbrain.runner.pool import cpu_usage, jobs_here
+from splitbrain.sweeps.applications.clock import real_time_s
 
 BUSY_MAX: Final = 0.9
 """The share of the CPU time beyond which no further attempt begins."""
@@ -70,22 +70,22 @@ class FreeCores:
     def __init__(self, attempt_s: float) -> None:
         self._spacing_s = min(BUSY_MAX * attempt_s, _SPACING_MAX_S)
         self._next_s = 0.0
-        self._sampled_s = time.monotonic()
+        self._sampled_s = real_time_s()
         self._usage = cpu_usage()
         self._free = 0
 
     @property
     def count(self) -> int:
         """How many attempts or copies may begin before the next sample."""
-        return self._free if time.monotonic() >= self._next_s else 0
+        return self._free if real_time_s() >= self._next_s else 0
 
     def admit(self) -> None:
         self._free = max(0, self._free - 1)
-        self._next_s = time.monotonic() + self._spacing_s
+        self._next_s = real_time_s() + self._spacing_s
 
     def sample(self) -> bool:
         """Update the count if that is due, and return whether it was."""
-        now_s = time.monotonic()
+        now_s = real_time_s()
         if now_s < self._sampled_s + _WINDOW_S:
             return False
         busy_before_s, total_before_s = self._usage

@@ -1,7 +1,8 @@
 """Assigns each attempt to a depth. It does no I/O.
 
 writes   the most damaging faults at each call of the test that may write, the loss of each
-         notification, restarts between actions, and each order of a race with one preemption
+         notification, a long stall at each write of background work, restarts between actions,
+         and each order of a race with one preemption
 calls    every fault at every call of the test, and the other orders
 full     also second faults, and faults during the startup and within SQLite's commits
 """
@@ -38,12 +39,17 @@ _SUBSTITUTES: Final = 2
 
 
 def depths_of(
-    steps: Sequence[FaultStep], call: Observed, *, early_kills: Collection[CallPoint]
+    steps: Sequence[FaultStep],
+    call: Observed,
+    *,
+    early_kills: Collection[CallPoint],
+    long_stall: str,
 ) -> list[int]:
     """Return the depth of each first fault at a call.
 
     Args:
         early_kills: the result of ``points_around_one_way_writes``.
+        long_stall: the fault that outlasts the leases of the caller's background work, or "".
     """
     if call.is_startup or call.protocol == SQLITE_STEP:
         return [FULL] * len(steps)
@@ -54,6 +60,13 @@ def depths_of(
         shallow += [step for step in steps if step.fault == "rejected-request"]
         if not call.is_idle:
             shallow += [step for step in steps if step.fault == GRACEFUL_STOP]
+    if (
+        call.is_background
+        and call.has_effect
+        and not call.is_poll
+        and call.point.occurrence == 1
+    ):
+        shallow += [step for step in steps if step.fault == long_stall]
     if call.point.occurrence <= EARLY_OCCURRENCES:
         shallow += [step for step in steps if step.fault in _AT_EARLY_CALLS]
     if call.protocol == "amqp" and call.name.signature.startswith("deliver "):

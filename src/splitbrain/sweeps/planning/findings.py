@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass, field
 
 from splitbrain.results.sweeps import AttemptRecord, ControlRecord, Lead
 from splitbrain.results.verdict_layout import Entry
 from splitbrain.sweeps.calls import AttemptSchedule
+from splitbrain.sweeps.observing.timing import Timing
 from splitbrain.sweeps.planning.failed_starts import FailedStart, FailedStartLead
 from splitbrain.sweeps.remarks import Reason, Remark
 
@@ -18,6 +20,9 @@ class Finished:
     Attributes:
         directory: is relative to the sweep's.
         ignored_error: how the last request of an acknowledged action has failed, if it has.
+        recovered_s: how long after its last fault the application was still working or failing.
+        doubt: why time, and no bug, may have caused its failure.
+        unproven_s: how long the test must pass without a fault to remove that doubt, or 0.
     """
 
     record: AttemptRecord
@@ -29,6 +34,9 @@ class Finished:
     failed_start: FailedStart | None = None
     has_repeated_action: bool = False
     ignored_error: str = ""
+    recovered_s: float = 0.0
+    doubt: Reason | None = None
+    unproven_s: float = 0.0
 
 
 @dataclass
@@ -68,6 +76,9 @@ class SweepFindings:
         states: what the comparison of states has covered.
         has_visible_effect: whether the test changes any data that is compared.
         double_orders: in how many orders actions have raced with themselves, or None if none has.
+        timing: how far the attempts could look ahead.
+        slowest: the attempt that has passed with the longest recovery.
+        cut_short: how many attempts have given up skipping idle time, for each reason.
         estimate: the projected cost of the plan.
         attempts: how many have run, apart from controls. The sweep has taken ``elapsed_s``.
     """
@@ -110,6 +121,9 @@ class SweepFindings:
     states: list[Remark] = field(default_factory=list)
     has_visible_effect: bool = True
     double_orders: int | None = None
+    timing: Timing = field(default_factory=Timing)
+    slowest: Finished | None = None
+    cut_short: Counter[str] = field(default_factory=Counter)
     estimate: list[Remark] = field(default_factory=list)
     attempts: int = 0
     elapsed_s: float = 0.0

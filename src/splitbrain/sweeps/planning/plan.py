@@ -160,6 +160,7 @@ class SweepPlan:
         depth: the greatest depth whose attempts are to be made. The plan's length counts only those.
         storing: the unprotected programs that keep data in files.
         targets: what else the faults can strike.
+        long_stalls: for each service, the fault that outlasts the leases of its background work.
         has_more_orders: whether a race has orders beyond the limit on preemptions.
         growth: what has been added up to ``depth``, since ``announce``.
     """
@@ -173,6 +174,7 @@ class SweepPlan:
         self.depth = DEPTHS.index(settings.depth)
         self.storing = frozenset[str]()
         self.targets = decisions.FaultTargets(unkillable=unkillable)
+        self.long_stalls: dict[str, str] = {}
         self.has_more_orders = False
         self.growth = PlanGrowth()
         self._skipped: dict[CallPoint, Treatment] = {}
@@ -513,6 +515,7 @@ class SweepPlan:
         if not stages:
             self.ledger.enter(entry)
         elif written in stages or not is_recovery_code:
+            self._add_second_kill(schedule, entry)
             return
         stages.add(written)
         rank = _OTHER_WRITES if call.has_effect and not known.has_startup_kind else _READS
@@ -525,6 +528,16 @@ class SweepPlan:
             else:
                 tie = _urgency(step.fault, call) + _URGENCIES
                 self._push(further, Position(depths.FULL, rank, tie))
+
+    def _add_second_kill(self, schedule: AttemptSchedule, entry: CallEntry) -> None:
+        """Kill a worker again at the same call, as a job does that exhausts its memory."""
+        first, call = schedule.steps[-1], entry.call
+        if first.fault != "kill" or first.point.name != call.name or not call.is_background:
+            return
+        for step in self._steps(entry):
+            if step.fault == "kill" and step.point.side == first.point.side:
+                further = schedule._replace(steps=(*schedule.steps, step))
+                self._push(further, Position(depths.FULL, _OTHER_WRITES, _URGENCIES))
 
     def _novelty(self, call: Observed, *, is_new_request: bool = False) -> decisions.Novelty:
         return decisions.Novelty(
@@ -594,7 +607,12 @@ class SweepPlan:
     def _add_faults(self, entry: CallEntry) -> list[AttemptSchedule]:
         call = entry.call
         steps = self._steps(entry)
-        step_depths = depths.depths_of(steps, call, early_kills=self._early_kills)
+        step_depths = depths.depths_of(
+            steps,
+            call,
+            early_kills=self._early_kills,
+            long_stall=self.long_stalls.get(call.name.caller, ""),
+        )
         if entry.is_minor:
             step_depths = [max(depth, depths.CALLS) for depth in step_depths]
         entry.depth = min(step_depths, default=depths.FULL)

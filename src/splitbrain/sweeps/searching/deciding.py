@@ -9,6 +9,7 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
+from splitbrain.checkers.runs.attempts import TOO_EARLY
 from splitbrain.results.sweeps import AttemptResult
 from splitbrain.sweeps.attempts.request import NextAttempt
 from splitbrain.sweeps.attempts.trace import AttemptTrace
@@ -16,22 +17,27 @@ from splitbrain.sweeps.planning import decisions
 from splitbrain.sweeps.planning.findings import Finished
 from splitbrain.sweeps.planning.ledger import CallLedger
 from splitbrain.sweeps.searching.failures import FailureExaminer, Repetitions
+from splitbrain.sweeps.searching.long_recording import record_long
 from splitbrain.sweeps.searching.trials import Attempts, SweepTrials
 
 _TRIES: Final = 3
+_SPARE: Final = 1.2
+"""A recovery does not always take equally long."""
 _TRIES_AT_RARE_WRITE: Final = 15
 """Telemetry may sample only some requests. The verdict is unknown if all tries miss."""
 
 
 class Move(Enum):
-    """What follows an attempt. After the first three, the schedule is still undecided."""
+    """What follows an attempt. After the first four, the schedule is still undecided."""
 
     STOP_PRELOADING = auto()
+    WAIT_LONGER = auto()
     RETRY = auto()
     TRY_SUBSTITUTES = auto()
     ACCEPT_PASS = auto()
     CONFIRM_FAILURE = auto()
     EXCUSE_DEFERRED_CALL = auto()
+    RECORD_DOUBT = auto()
     SPARE_SERVER = auto()
     EXAMINE_ERROR = auto()
     RECORD_MISS = auto()
@@ -45,6 +51,8 @@ class Situation(NamedTuple):
         is_excused: whether a deferred call explains its miss, and all substitutes have passed.
         has_substitutes: whether other schedules must still be tried in its place (see ``timers``).
         is_obstructed: whether the test prevents its kind of fault at that server.
+        is_too_early: whether time, and no bug, may have caused its failure.
+        is_unproven: whether a longer recording could rule that out.
     """
 
     result: AttemptResult | None
@@ -53,6 +61,8 @@ class Situation(NamedTuple):
     is_excused: bool
     has_substitutes: bool
     is_obstructed: bool
+    is_too_early: bool
+    is_unproven: bool
 
 
 def next_move(situation: Situation) -> Move:
@@ -61,6 +71,8 @@ def next_move(situation: Situation) -> Move:
         (situation.result == "passed", Move.ACCEPT_PASS),
         (situation.is_preloaded_recording, Move.STOP_PRELOADING),
         (situation.result == "failed", Move.CONFIRM_FAILURE),
+        (situation.is_unproven, Move.WAIT_LONGER),
+        (situation.is_too_early, Move.RECORD_DOUBT),
         (situation.is_excused, Move.EXCUSE_DEFERRED_CALL),
         (situation.retries_left > 0, Move.RETRY),
         (situation.has_substitutes, Move.TRY_SUBSTITUTES),
@@ -103,6 +115,8 @@ def decide(
             case Move.STOP_PRELOADING:
                 trials.may_preload = False
                 yield from tries.begin()
+            case Move.WAIT_LONGER:
+                yield from tries.wait_longer()
             case Move.RETRY:
                 yield from tries.retry()
             case Move.TRY_SUBSTITUTES:
@@ -153,6 +167,7 @@ class _Tries:
         self._retries_left = 0
         self._had_error = False
         self._has_taken_substitutes = False
+        self._has_waited_longer = False
         self.has_begun = False
 
     def begin(self) -> Attempts[None]:
@@ -173,6 +188,12 @@ class _Tries:
         self._retries_left -= 1
         self._latest = yield from self._trials.make(self._request._replace(purpose="retry"))
 
+    def wait_longer(self) -> Attempts[None]:
+        """Repeat the attempt, once a recording has waited as long as it did."""
+        self._has_waited_longer = True
+        if (yield from record_long(self._trials, _SPARE * self._latest.finished.unproven_s)):
+            yield from self.begin()
+
     def take_substitutes(self) -> list[_Tries]:
         self._has_taken_substitutes = True
         schedules = self._trials.substitutes(self._latest)
@@ -189,6 +210,8 @@ class _Tries:
             has_substitutes=bool(trials.substitutes(latest))
             and not self._has_taken_substitutes,
             is_obstructed=self._is_obstructed(),
+            is_too_early=latest.finished.doubt is not None,
+            is_unproven=bool(latest.finished.unproven_s) and not self._has_waited_longer,
         )
 
     def _is_obstructed(self) -> bool:
@@ -208,6 +231,8 @@ class _Tries:
                 return (yield from FailureExaminer(trials).examine_error(self._request, latest))
             case Move.EXCUSE_DEFERRED_CALL:
                 trials.record_deferral(latest)
+            case Move.RECORD_DOUBT:
+                trials.findings.doubts.append((TOO_EARLY, latest.finished))
             case Move.SPARE_SERVER:
                 (step,) = latest.schedule.steps
                 trials.plan.withdraw_at_server(step)

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from splitbrain.checkers.runs.attempts import CHECK, NO_EFFECT
+from splitbrain.checkers.runs.attempts import CHECK, NO_EFFECT, TOO_EARLY
 from splitbrain.checkers.verdict import INVALID, VALID
 from splitbrain.env.removal import remove_directory
 from splitbrain.errors import NodeFailed
@@ -23,6 +22,7 @@ from splitbrain.substrates.tools.procfs import Process
 from splitbrain.sweeps.applications.actions import ActionCommands
 from splitbrain.sweeps.applications.application import Bypass, SweptApplication
 from splitbrain.sweeps.applications.bypasses import SandboxEvents
+from splitbrain.sweeps.applications.clock import real_time_s
 from splitbrain.sweeps.applications.disks import ProgramDisks
 from splitbrain.sweeps.attempts.attempt import SweepAttempt
 from splitbrain.sweeps.attempts.deadline import ControlDeadline, ControlOverdue
@@ -33,9 +33,10 @@ from splitbrain.sweeps.attempts.request import NextAttempt
 from splitbrain.sweeps.attempts.storage import log_sizes, store_attempt
 from splitbrain.sweeps.attempts.trace import AttemptTrace
 from splitbrain.sweeps.calls import NO_FAULTS, AttemptSchedule, FaultStep, Observed
+from splitbrain.sweeps.observing.timing import HORIZON_S
 from splitbrain.sweeps.observing.traffic import Habits
 from splitbrain.sweeps.planning.findings import Finished
-from splitbrain.sweeps.remarks import Remark
+from splitbrain.sweeps.remarks import Reason, Remark
 from splitbrain.sweeps.searching.time_limit import AttemptWork
 from splitbrain.sweeps.settings import PATIENCE, SweepSettings
 from splitbrain.sweeps.states.changes import StateChange
@@ -43,6 +44,7 @@ from splitbrain.sweeps.states.changes import StateChange
 _SLOWDOWN: Final = 3
 """How many times as long as a recording a control attempt may take, besides its waits."""
 _MARGIN_S: Final = 5.0
+_SHORT_WAIT_S: Final = 1.5
 
 
 class Assignment(NamedTuple):
@@ -65,6 +67,16 @@ class _Current(NamedTuple):
     log_offsets: Mapping[Path, int]
 
 
+def _has_long_waits(application: SweptApplication, settings: SweepSettings) -> bool:
+    """Whether skipping would save more than the tracing costs."""
+    active = [
+        nodes for name, nodes in application.services.items() if name not in application.passive
+    ]
+    has_background = any(node in application.programs for nodes in active for node in nodes)
+    longest_s = max(settings.recovery_s or HORIZON_S, settings.quiet_s, settings.stall_s or 0)
+    return has_background and longest_s > _SHORT_WAIT_S
+
+
 class Executor:
     """Its methods are called from the test's thread.
 
@@ -84,6 +96,8 @@ class Executor:
         faults = [*settings.faults, *(step.fault for step in only.steps)]
         self._disks = ProgramDisks.for_faults(application, faults)
         self._application = application
+        if not _has_long_waits(application, settings):
+            application.clock.rule_out("the sweep has no long waits")
         self._settings = settings
         self._resources = ExitStack()
         self._current: _Current | None = None
@@ -201,10 +215,10 @@ class Executor:
             self.can_preload = False
             return self.begin(assignment)
         self._has_started = True
-        self._began_s = time.monotonic()
+        self._began_s = real_time_s()
         if request.schedule.control:
             # The sweep's own waits for a lost write and for quiet must fit in.
-            waits_s = (PATIENCE + 2) * self._settings.recovery_s
+            waits_s = (PATIENCE + 2) * self._settings.period_s
             self._deadline = ControlDeadline(_SLOWDOWN * self._usual_s + waits_s + _MARGIN_S)
         return sweep
 
@@ -216,9 +230,10 @@ class Executor:
             self._loop.cancel()
         is_new = error is not None and error is not self._current.sweep._reported
         failure = failure_of(error) if error and is_new else None
-        if error is None and self._current.request.schedule == NO_FAULTS:
+        request = self._current.request
+        if error is None and request.schedule == NO_FAULTS and not request.look_ahead_s:
             self._usual_outcomes = self._current.sweep._outcomes
-            self._usual_s = time.monotonic() - self._began_s
+            self._usual_s = real_time_s() - self._began_s
         self._loop.run(self._current.attempt.finish(failure))
 
     def amend(self, error: BaseException) -> None:
@@ -250,11 +265,16 @@ class Executor:
             purpose=request.purpose,
             result=outcome,
             text="" if outcome == "passed" else headline,
-            seconds=round(attempt.traffic.time_ns() / 1e9, 2),
+            seconds=round(real_time_s() - attempt.began_s, 2),
         )
         checks = (op for op in attempt.history.ops if op.f == CHECK and op.type == "fail")
         waited_s = next((op.value.get("waited_s", 0) for op in checks), 0)
         finished = Finished(record, request.schedule, result.sentence, evidence, waited_s)
+        finished.recovered_s = attempt.horizon.recovered_s
+        if result.reason == TOO_EARLY:
+            doubt = next(op.value for op in attempt.history.ops if op.f == TOO_EARLY)
+            finished.doubt = Reason(TOO_EARLY, doubt["text"], doubt["advice"])
+            finished.unproven_s = attempt.horizon.unproven_s
         finished.failed_start = attempt.failed_start
         finished.has_repeated_action = attempt.has_repeated_action
         finished.ignored_error = ignored_error(attempt.history.ops, attempt.traffic.all_calls)

@@ -5,8 +5,10 @@
    the idle application for longer, and may delay the checks until background work has ended.
 3. Two or three recordings provide the calls for the plan.
 4. If a program has written just after it was ready, one more recording extends its startup.
+5. If idle time can be skipped, the long recording follows (see ``long_recording``).
 
-All steps are repeated without the tracers if the test passes only without them. Steps 2 and 3 are
+All steps are repeated without the tracers if the test passes only without them, and with skipping if
+its check does not pass in real time. Steps 2 and 3 are
 also repeated if they show that words in the names of calls are random, which the proxy then masks.
 """
 
@@ -36,6 +38,7 @@ from splitbrain.sweeps.planning.leaks import FirstCalls
 from splitbrain.sweeps.planning.storing import storing_programs
 from splitbrain.sweeps.remarks import COUNTED, Reason, Remark
 from splitbrain.sweeps.searching.deciding import decide
+from splitbrain.sweeps.searching.long_recording import begin_skipping, learn_work, record_long
 from splitbrain.sweeps.searching.servers import plan_server_faults
 from splitbrain.sweeps.searching.trials import Attempts, SweepTrials
 
@@ -46,6 +49,10 @@ _MARGIN_S: Final = 0.5
 
 class _TracerError(Exception):
     """The test passes only without the tracers. The argument describes its failure."""
+
+
+class _SlowWorkError(Exception):
+    """The check has failed without a fault, but the application has not had the whole horizon."""
 
 
 class _RandomNamesError(Exception):
@@ -74,20 +81,24 @@ class HabitRecorder:
         return is_planned
 
     def _record_under_any_tracer(self) -> Attempts[bool]:
-        """If the tracers break the test, forget all that was learned, and begin again without them."""
+        """Forget all that was learned, and begin again, without the tracers or with skipping."""
         trials = self._trials
         findings = copy.deepcopy(trials.findings)
         may_preload = trials.may_preload
         try:
             return (yield from self._watch(self._record_all()))
-        except _TracerError as error:
+        except (_TracerError, _SlowWorkError) as error:
             vars(trials.habits).update(vars(Habits(trials.habits.exclusions)))
             vars(trials.findings).update(vars(findings))
             trials.may_preload = may_preload
             trials.longest_s = 0.0
             trials.first_calls = None
-            trials.give_up_tracers(str(error))
             trials.disowns_attempts = True
+            if isinstance(error, _TracerError):
+                trials.give_up_tracers(str(error))
+            else:
+                trials.outcomes.clear()
+                begin_skipping(trials)
         return (yield from self._watch(self._record_all()))
 
     def _watch(self, attempts: Attempts[bool]) -> Attempts[bool]:
@@ -143,9 +154,11 @@ class HabitRecorder:
         self._check_names()
         self._mark_idle(first.all_calls)
         late_writes = yield from self._find_late_writes(first, recordings)
+        learn_work(self._trials, recordings or [first])
+        is_skipping = begin_skipping(self._trials)
         self._make_plan(first, recordings, late_writes)
         self._check_exclusions(first, recordings)
-        return True
+        return not is_skipping or (yield from record_long(self._trials))
 
     def _check_exclusions(
         self, first: AttemptTrace, recordings: Sequence[AttemptTrace]
@@ -212,8 +225,14 @@ class HabitRecorder:
         """Make an attempt without faults, and return it if it has passed."""
         trials = self._trials
         passed = yield from decide(trials, NextAttempt(NO_FAULTS, "recording", study))
+        if self._habits.timing.is_skipping:  # the tracers can no longer be given up
+            return passed
         if trials.is_traced and trials.tracer_failures:
             raise _TracerError(trials.tracer_failures.pop().record.text)
+        has_waited = trials.findings.failure is not None and trials.findings.failure.waited_s
+        can_skip = trials.is_traced and not self._application.clock.obstacle
+        if has_waited and can_skip and self._settings.recovery_s is None:
+            raise _SlowWorkError
         return passed
 
     def _has_calls(self, first: AttemptTrace) -> bool:
@@ -269,7 +288,7 @@ class HabitRecorder:
 
     def _control(self, pauses_s: Sequence[float] = ()) -> Study:
         """If polls began with the test, the first attempt has mostly waited for their end."""
-        limit_s = self._settings.recovery_s if self._habits.late_polls else math.inf
+        limit_s = self._settings.period_s if self._habits.late_polls else math.inf
         idle_s = min(self._trials.longest_s, _IDLE_S + limit_s) + _MARGIN_S
         return Study(idle_s, [min(pause_s, limit_s) + _MARGIN_S for pause_s in pauses_s])
 
@@ -327,6 +346,13 @@ class HabitRecorder:
         plan.storing = storing - application.protected - self._trials.unkillable
         self._habits.storing = plan.storing
         plan_server_faults(self._trials, last, seen)
+        timing, settings = self._habits.timing, self._settings
+        may_outlast = timing.horizon_s(settings) > settings.short_stall_s
+        if timing.is_skipping and may_outlast and settings.stall_s is None:
+            plan.long_stalls = {
+                name: "pause" if len(nodes) > 1 else "late-request"
+                for name, nodes in application.services.items()
+            }
         plan.add_recordings([attempt.calls for attempt in recordings or [first]])
         plan.add_startups([attempt.startup_calls for attempt in (first, *recordings)])
         plan.add_late_writes(late_writes)

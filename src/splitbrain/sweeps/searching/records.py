@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,6 +14,7 @@ from splitbrain.results.sweeps import (
     attempt_directory,
     write_sweep,
 )
+from splitbrain.sweeps.applications.clock import real_time_s
 from splitbrain.sweeps.calls import AttemptSchedule
 from splitbrain.sweeps.planning.findings import Finished
 from splitbrain.sweeps.planning.plan import SweepPlan
@@ -32,7 +32,7 @@ class SweepRecords:
 
     def __init__(self, record: SweepRecord, plan: SweepPlan) -> None:
         self._plan = plan
-        self._began_s = self._saved_s = time.monotonic()
+        self._began_s = self._saved_s = real_time_s()
         self.directory: Path | None = None
         self.sweep = record
         self.attempts: list[AttemptRecord] = []
@@ -40,7 +40,7 @@ class SweepRecords:
 
     @property
     def elapsed_s(self) -> float:
-        return time.monotonic() - self._began_s
+        return real_time_s() - self._began_s
 
     def add(self, finished: Finished, stored: Path, *, is_parallel: bool) -> None:
         """Complete the record of an attempt, and move its run directory to its place.
@@ -60,12 +60,12 @@ class SweepRecords:
         record = replace(finished.record, number=number, is_parallel=is_parallel)
         finished.record = self._with_schedule(record, finished.schedule)
         self.attempts.append(finished.record)
-        if time.monotonic() > self._saved_s + _SAVE_INTERVAL_S:
+        if real_time_s() > self._saved_s + _SAVE_INTERVAL_S:
             self.save()
 
     def save(self, **changes: Any) -> None:
         plan = self._plan
-        self._saved_s = time.monotonic()
+        self._saved_s = real_time_s()
         planned = AttemptRecord(purpose="sweep")
         self.sweep = replace(
             self.sweep,

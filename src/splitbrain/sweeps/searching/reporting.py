@@ -193,6 +193,8 @@ def _remarks(trials: SweepTrials, comparison: StateComparison) -> Iterator[Remar
         )
     if restarted := sorted(set(map(str, comparison.after_restarts))):
         omissions.append(_in_tables("what restarts added or changed in", restarted))
+    if drifted := sorted(set(map(str, comparison.after_waits))):
+        omissions.append(_in_tables("after long waits, what changes with time in", drifted))
     touched = {name for change in changes for name in change.tables if variation.includes(name)}
     yield from _varying_data(variation, sorted(touched.union(tables)))
     if comparison.undecided:

@@ -215,7 +215,7 @@ class SweepSearch:
         findings.gaps += trials.bypasses.gaps()
         findings.remarks += trials.bypasses.omissions()
         if endless := sorted(self._habits.late_polls & idle.writing):
-            waited_s = ENDLESS * trials.settings.recovery_s
+            waited_s = ENDLESS * trials.settings.period_s
             findings.remarks.append(gaps.endless_remark(endless, waited_s))
         for pattern in self._habits.exclusions.unused:
             findings.remarks.append(

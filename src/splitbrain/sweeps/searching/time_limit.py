@@ -19,6 +19,7 @@ from types import FrameType
 from typing import Final
 
 from splitbrain.substrates.tools import procfs
+from splitbrain.sweeps.applications.clock import real_time_s
 from splitbrain.sweeps.applications.probing import children_of, with_descendants
 
 _GRACE_S: Final = 30.0
@@ -143,8 +144,10 @@ class TimeLimit:
             raise self._error_type(str(self.overdue))
 
     def _watch(self) -> None:
-        if self._is_over.wait(self._seconds):
-            return
+        deadline_s = real_time_s() + self._seconds
+        while (left_s := deadline_s - real_time_s()) > 0:
+            if self._is_over.wait(left_s):
+                return
         if any(_package_of(frame) == "bdb" for frame, _ in _frames_of(self._thread)):
             return  # the user is in the debugger
         self.overdue = self._error_type(self._describe(self._thread))

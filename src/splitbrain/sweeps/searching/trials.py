@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Generator, Sequence
 from typing import Final, TypeVar
 
 from splitbrain.results.verdict_layout import Label
 from splitbrain.sweeps.applications.application import SweptApplication
+from splitbrain.sweeps.applications.clock import real_time_s
 from splitbrain.sweeps.attempts.request import NextAttempt
 from splitbrain.sweeps.attempts.trace import AttemptTrace
 from splitbrain.sweeps.calls import CLIENT, NO_FAULTS, AttemptSchedule, Observed
@@ -88,11 +88,11 @@ class SweepTrials:
         self.dismissals = Dismissals(settings.dismiss)
         self._deferred = DeferredCalls()
         self._names = NameComparison(only)
-        self._deadline_s = time.monotonic() + 60 * settings.minutes
+        self._deadline_s = real_time_s() + 60 * settings.minutes
 
     @property
     def has_time(self) -> bool:
-        return self.only is not None or time.monotonic() < self._deadline_s
+        return self.only is not None or real_time_s() < self._deadline_s
 
     def extend_time(self, seconds: float) -> None:
         self._deadline_s += seconds
@@ -157,7 +157,10 @@ class SweepTrials:
         if self.habits.random_names != names and trace.result in ("passed", "missed"):
             trace = yield request  # its calls now have other names and numbers
             self.collect(trace)
-        if request.study is None or self.first_calls is None:
+        is_long = request.look_ahead_s or (
+            trace.schedule.steps and self.habits.timing.is_skipping
+        )
+        if not is_long and (request.study is None or self.first_calls is None):
             self.longest_s = max(self.longest_s, trace.test_s)
         return trace
 
@@ -260,6 +263,12 @@ class SweepTrials:
             findings.passed.append(trace.schedule)
         if trace.has_swallowed_assertion:
             findings.swallowed += 1
+        if trace.finished.recovered_s > (
+            findings.slowest.recovered_s if findings.slowest else 0
+        ):
+            findings.slowest = trace.finished
+        if trace.clock_obstacle and trace.schedule.steps and not self.habits.timing.obstacle:
+            findings.cut_short[trace.clock_obstacle] += 1
         if had_error:
             findings.retried += 1
         if not trace.is_settled:

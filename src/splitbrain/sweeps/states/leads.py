@@ -37,6 +37,8 @@ class AttemptOutcome:
     Attributes:
         acknowledged: whether each action has returned, in the order in which they ended.
         idle: the change while the application was watched before the test, if it was.
+        drift: for the long recording, what has changed in the wait after the test.
+        is_late: whether the state was read after a long wait.
         has_restart: whether a program or a server has been started again.
         is_serial: whether no racing action was interrupted.
         outputs: the exit status and the output of each command that has examined its final state.
@@ -46,6 +48,8 @@ class AttemptOutcome:
     acknowledged: tuple[bool, ...]
     change: StateChange
     idle: StateChange | None = None
+    drift: StateChange | None = None
+    is_late: bool = False
     has_restart: bool = False
     is_serial: bool = True
     outputs: Mapping[Command, tuple[int, str]] = field(default_factory=dict)
@@ -94,6 +98,7 @@ class StateComparison:
     Attributes:
         undecided: how many attempts had no legitimate state to be compared with.
         after_restarts: the tables whose differences were ignored, because a program had restarted.
+        after_waits: those that were ignored after a long wait, because time alone changes them.
     """
 
     def __init__(self, outcomes: Sequence[AttemptOutcome], dismissals: Dismissals) -> None:
@@ -120,6 +125,9 @@ class StateComparison:
         self._nothing = [NOTHING, *skipped]  # a check may write by itself
         self.undecided = 0
         self.after_restarts = set[TableName]()
+        self.after_waits = set[TableName]()
+        drifts = (self._masked(each.drift) for each in recordings if each.drift)
+        self._drifting = {name for drift in drifts for name in drift.tables}
 
     def _masked(self, change: StateChange) -> StateChange:
         return with_masked_names(change, self._masks, self._stable_names)
@@ -225,7 +233,9 @@ class StateComparison:
             self.after_restarts |= names
         kept = []
         for each in differences(self.variation, change, expected, has_other_start=is_startup):
-            if (
+            if outcome.is_late and each.table in self._drifting:
+                self.after_waits.add(each.table)
+            elif (
                 not outcome.has_restart
                 or each.harm == "lost"
                 or self.variation.changes(each.table)

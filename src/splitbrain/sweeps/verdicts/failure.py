@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from splitbrain.results.text import plural
+from splitbrain.results.text import plural, span
 from splitbrain.results.verdict_layout import Label
 from splitbrain.sweeps.calls import REDELIVERY, SERVER_RESTART
 from splitbrain.sweeps.planning.findings import Finished, SweepFindings
@@ -51,8 +51,8 @@ def failure_remarks(
         )
     elif failure.waited_s >= 1:
         text = (
-            f"the application recovers within {failure.waited_s:.0f} s, for which the check was "
-            "retried; if it needs longer, raise recovery_s"
+            f"the application recovers within {span(round(failure.waited_s) * 1e9)}, for which the "
+            "check was retried; if it needs longer, raise recovery_s"
         )
         yield Remark(Label.ASSUMED, text)
     for step in failure.schedule.steps:

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from splitbrain.results.text import and_list, plural
+from splitbrain.results.text import and_list, plural, span
 from splitbrain.results.verdict_layout import Label
 from splitbrain.sweeps.calls import DISK_FAULTS, UNPARSED
 from splitbrain.sweeps.planning.encryption import encryption_remarks
@@ -26,6 +26,7 @@ from splitbrain.sweeps.verdicts.untried import (
 )
 
 _EXAMPLES_MAX: Final = 3
+_MINUTES_FROM_S: Final = 120
 _HARMLESS: Final = (Treatment.OBSERVER, Treatment.UNCHANGED)
 """A fault at such a call could not reveal a bug, so the brief form does not count them."""
 _UNAVOIDABLE: Final = (
@@ -74,19 +75,21 @@ def limit_remarks(
 
 def _timer_assumption(findings: SweepFindings, settings: SweepSettings) -> Iterator[Remark]:
     """State how short the application's timers must be for the sweep to have covered them."""
-    full, brief = [], []
+    timing = findings.timing
     if findings.has_active_programs:
-        text = f"background work pauses for less than {settings.quiet_s:g} s (quiet_s)"
-        longer_s = max(settings.quiet_s, settings.recovery_s)
-        full += [text, f"a failed write is retried within {longer_s:g} s (recovery_s)"]
-        brief.append(text)
+        horizon_s = max(timing.horizon_s(settings), settings.quiet_s)
+        horizon = f"{horizon_s:g} s" if horizon_s < _MINUTES_FROM_S else span(horizon_s * 1e9)
+        summary = f"no timer fires later than {horizon} after a fault"
+        if timing.obstacle and settings.recovery_s is None:
+            summary += f", since idle time could not be skipped ({timing.obstacle})"
+        yield Remark(Label.ASSUMED, f"{summary}; if one does, raise recovery_s", summary)
+    for reason, number in findings.cut_short.items():
+        yield Remark(Label.UNCHECKED, f"late effects in {plural(number, 'attempt')} ({reason})")
     if not faults_in(findings.passed).isdisjoint(STALLS):
-        text = f"timeouts are below {settings.stall_s:g} s (stall_s)"
-        full.append(text)
-        brief.append(text)
-    if full:
-        advice = "if not, raise that setting"
-        yield Remark(Label.ASSUMED, f"{and_list(full)}; {advice}", ", and ".join(brief))
+        is_extended = timing.is_skipping and not timing.obstacle and settings.stall_s is None
+        timeouts = "the timeouts of requests" if is_extended else "timeouts"
+        summary = f"{timeouts} are below {settings.short_stall_s:g} s (stall_s)"
+        yield Remark(Label.ASSUMED, f"{summary}; if not, raise that setting", summary)
 
 
 def _skipped_calls(plan: SweepPlan) -> Iterator[Remark]:

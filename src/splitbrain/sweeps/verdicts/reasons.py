@@ -17,6 +17,7 @@ from splitbrain.results.attempts import faults_text
 from splitbrain.results.sweeps import blind_check_warning
 from splitbrain.results.text import plural
 from splitbrain.results.verdict_layout import Label
+from splitbrain.sweeps.calls import AttemptSchedule
 from splitbrain.sweeps.planning.findings import Finished, SweepFindings
 from splitbrain.sweeps.remarks import Reason, Remark
 from splitbrain.sweeps.settings import BLIND_CHECK, LEADS, SweepSettings
@@ -58,6 +59,14 @@ def reason_remarks(
     yield from (Remark(Label.NEXT, text) for text in dict.fromkeys(advice) if text)
 
 
+def _when(schedule: AttemptSchedule) -> str:
+    if schedule.order:
+        return "in a race"
+    faults = [step.fault for step in schedule.steps]
+    when = f"after {faults_text(faults)}" if faults else "without any fault"
+    return when + DURING_STARTUP if schedule.is_startup else when
+
+
 def _doubt(name: str, attempt: Finished) -> Reason:
     text, schedule = attempt.record.text, attempt.schedule
     if name == _UNCONFIRMED:
@@ -66,16 +75,13 @@ def _doubt(name: str, attempt: Finished) -> Reason:
             f"{text}, but passed when the attempt was repeated",
             "look for a bug that depends on timing, in the report's calls and logs",
         )
+    if attempt.doubt is not None:
+        return attempt.doubt._replace(
+            text=f"the check failed {_when(schedule)}, but {attempt.doubt.text}"
+        )
     if name == TEST_ERROR:
-        if schedule.order:
-            when = "in a race"
-        else:
-            faults = [step.fault for step in schedule.steps]
-            when = f"after {faults_text(faults)}" if faults else "without any fault"
-            if schedule.is_startup:
-                when += DURING_STARTUP
         advice = "fix that error; only a failed assertion or check counts as a bug"
-        return Reason(name, f"{when}, {text}", advice)
+        return Reason(name, f"{_when(schedule)}, {text}", advice)
     if name == NO_EFFECT:
         return Reason(
             name, text, "make sure that the test makes the same calls in every attempt"

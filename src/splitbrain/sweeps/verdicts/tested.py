@@ -8,7 +8,7 @@ from typing import Final
 
 from splitbrain.checkers.runs.attempts import DURING_STARTUP
 from splitbrain.results.attempts import FAULT_NOUNS
-from splitbrain.results.text import and_list, plural
+from splitbrain.results.text import and_list, plural, span
 from splitbrain.results.verdict_layout import Label
 from splitbrain.sweeps.calls import FAULT_SIDES, AttemptSchedule, Observed
 from splitbrain.sweeps.planning.findings import SweepFindings
@@ -18,6 +18,7 @@ from splitbrain.sweeps.remarks import OMITTED, Remark
 from splitbrain.sweeps.settings import SweepSettings
 
 _KINDS_MAX: Final = 3
+_NOTABLE_RECOVERY_S: Final = 5.0
 _EXAMPLES_MAX: Final = 3
 
 
@@ -78,6 +79,10 @@ def tested_remarks(
     if links := Counter(_link(entry.call) for entry in covered_calls(plan)):
         counts = ", ".join(f"{link}: {count}" for link, count in links.items())
         yield Remark("", f"the calls were {counts}", OMITTED)
+    if (slowest := findings.slowest) and slowest.recovered_s >= _NOTABLE_RECOVERY_S:
+        summary = f"at the slowest, it recovered after {span(slowest.recovered_s * 1e9)}"
+        text = f"{summary} (attempt {slowest.record.number}: {slowest.schedule.steps[-1]})"
+        yield Remark(Label.TESTED, text, summary)
     if findings.double_orders is not None:
         text = "the action was submitted twice: in sequence"
         if findings.double_orders:

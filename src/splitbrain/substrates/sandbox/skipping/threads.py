@@ -1,0 +1,170 @@
+"""The threads on the clock, and the decision whether all of them are blocked."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+from collections import Counter
+from typing import Final, NamedTuple
+
+from splitbrain.substrates.clocks.stub import Page
+from splitbrain.substrates.sandbox.resumption import status_of
+from splitbrain.substrates.sandbox.skipping.calls import RESTART_SYSCALL, WAITS, Role
+from splitbrain.substrates.tools.cgroups import is_frozen
+
+_WITHOUT_DISK: Final = frozenset({*WAITS, RESTART_SYSCALL, 34, 43, 45, 47, 61, 130, 247, 288})
+"""A thread that is blocked in one of these calls is not waiting for a disk."""
+_LINE_BYTES: Final = 256
+
+
+class Member(NamedTuple):
+    """A service, the proxy or the test, with all of its processes."""
+
+    name: str
+    role: Role
+
+
+class Process:
+    """A process on the clock.
+
+    Attributes:
+        page: controls its clocks. It shares that with its parent until it executes a program.
+        has_socket_timeouts: whether it has given any socket a timeout.
+        cpu_ns: its CPU time at the latest scan.
+        examined_ns: its CPU time when all of its threads were last seen blocked.
+    """
+
+    def __init__(self, pid: int, parent: Process | None) -> None:
+        self.pid = pid
+        self.page: Page | None = parent.page if parent else None
+        self.has_socket_timeouts: bool = parent is not None and parent.has_socket_timeouts
+        self.cpu_clock = ~pid << 3 | 2  # as clock_getcpuclockid returns it
+        self.cpu_ns = 0
+        self.examined_ns = -1
+        self._memory = -1
+
+    @property
+    def memory(self) -> int:
+        if self._memory < 0:
+            self._memory = os.open(f"/proc/{self.pid}/mem", os.O_RDWR)
+        return self._memory
+
+    def close_memory(self) -> None:
+        if self._memory >= 0:
+            os.close(self._memory)
+            self._memory = -1
+
+
+class Thread:
+    """``line`` is its entry in ``/proc`` when it was last seen blocked."""
+
+    def __init__(self, tid: int, process: Process, member: Member) -> None:
+        self.tid = tid
+        self.process = process
+        self.member = member
+        self.line = b""
+        self._directory = f"/proc/{process.pid}/task/{tid}"
+        self._file = os.open(f"{self._directory}/syscall", os.O_RDONLY)
+
+    def read_call(self) -> bytes:
+        """Return the number and the arguments of its current call, or ``running``."""
+        return os.pread(self._file, _LINE_BYTES, 0)
+
+    def is_waiting_for_disk(self) -> bool:
+        with open(f"{self._directory}/stat", "rb", buffering=0) as file:
+            _, _, after_name = file.read(_LINE_BYTES).rpartition(b") ")
+        return after_name.startswith(b"D") and not is_frozen(self.process.pid)
+
+    def describe(self) -> str:
+        with contextlib.suppress(OSError):
+            return f"the thread {status_of(self.tid)['Name']} of {self.member.name}"
+        return self.member.name
+
+    def close(self) -> None:
+        os.close(self._file)
+
+
+class Threads:
+    """All threads on the clock.
+
+    Attributes:
+        activity: how often each thread has been found running, or has been woken.
+        stirred: the threads that have blocked again since the caller last emptied this set.
+    """
+
+    def __init__(self) -> None:
+        self.by_id: dict[int, Thread] = {}
+        self.processes: dict[int, Process] = {}
+        self.activity = Counter[Thread]()
+        self.stirred: set[Thread] = set()
+        self.suspect: Thread | None = None
+        """The one that is the likeliest to be running."""
+
+    def add(self, tid: int, member: Member) -> None:
+        """Raise OSError if the thread has exited, or may not be inspected."""
+        if tid in self.by_id:
+            self.by_id[tid].member = member
+            return
+        status = status_of(tid)
+        pid = int(status["Tgid"])
+        process = self.processes.get(pid) or Process(
+            pid, self.processes.get(int(status["PPid"]))
+        )
+        self.by_id[tid] = Thread(tid, process, member)
+        self.processes[pid] = process
+
+    def forget(self, tid: int) -> None:
+        if thread := self.by_id.pop(tid, None):
+            thread.close()
+            self.stirred.discard(thread)
+            self.activity.pop(thread, None)
+            self.suspect = None
+        if process := self.processes.pop(tid, None):
+            process.close_memory()
+
+    def cpu_ns(self) -> int:
+        total_ns = 0
+        for process in self.processes.values():
+            try:  # noqa: SIM105 - this runs twice for each step
+                process.cpu_ns = time.clock_gettime_ns(process.cpu_clock)
+            except OSError:  # it has exited
+                pass
+            total_ns += process.cpu_ns
+        return total_ns
+
+    def are_blocked(self) -> bool:
+        """Whether no thread is running, and none has run while the others were examined.
+
+        A thread that has stopped for the tracer also looks blocked.
+
+        Raises:
+            PermissionError: a thread may not be inspected.
+        """
+        try:
+            if self.suspect and self.suspect.read_call().startswith(b"r"):
+                self.activity[self.suspect] += 1
+                return False
+            before_ns = self.cpu_ns()
+            for thread in self.by_id.values():
+                line, process = thread.read_call(), thread.process
+                is_unchanged = line == thread.line and process.cpu_ns == process.examined_ns
+                if not (is_unchanged or self._is_blocked(thread, line)):
+                    self.suspect = thread
+                    self.activity[thread] += 1
+                    return False
+        except (FileNotFoundError, ProcessLookupError):
+            return False
+        for process in self.processes.values():
+            process.examined_ns = process.cpu_ns
+        return self.cpu_ns() == before_ns
+
+    def _is_blocked(self, thread: Thread, line: bytes) -> bool:
+        number, _, _ = line.partition(b" ")
+        if number.startswith(b"r"):
+            return False
+        if int(number) not in _WITHOUT_DISK and thread.is_waiting_for_disk():
+            return False
+        thread.line = line
+        self.stirred.add(thread)
+        return True

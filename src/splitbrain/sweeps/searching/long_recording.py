@@ -1,0 +1,98 @@
+"""Starts the skipping of idle time, and shows what the time alone does to the test.
+
+The recordings run in real time, so they are the reference for the skipping clock. The long recording
+then waits until the horizon without a fault. It provides the application's routines, and the time for
+which the checks keep passing.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Sequence
+from typing import Final
+
+from splitbrain.checkers.runs.attempts import TEST_ERROR
+from splitbrain.results.text import span
+from splitbrain.results.verdict_layout import Label
+from splitbrain.substrates.sandbox.attach import SWITCH
+from splitbrain.sweeps.applications.clock import real_time_s
+from splitbrain.sweeps.attempts import pending
+from splitbrain.sweeps.attempts.request import NextAttempt
+from splitbrain.sweeps.attempts.trace import AttemptTrace
+from splitbrain.sweeps.calls import NO_FAULTS
+from splitbrain.sweeps.observing.timing import SHORT_HORIZON_S
+from splitbrain.sweeps.remarks import Reason, Remark
+from splitbrain.sweeps.searching.trials import Attempts, SweepTrials
+
+_MARGIN_S: Final = 60.0
+"""The long recording exceeds the horizon, which other attempts count from the end of their fault."""
+
+
+def learn_work(trials: SweepTrials, recordings: Sequence[AttemptTrace]) -> None:
+    """Keep what shows that an attempt has finished its work."""
+    timing = trials.habits.timing
+    counts = [
+        Counter(call.name for call in pending.work_in(each.calls) if pending.is_executed(call))
+        for each in recordings
+    ]
+    timing.work = counts[0]
+    for other in counts[1:]:
+        timing.work &= other
+    timing.names = {call.name for each in recordings for call in each.all_calls}
+    timing.checks = recordings[-1].checks
+
+
+def begin_skipping(trials: SweepTrials) -> bool:
+    """Let the further attempts skip idle time, and return whether they can."""
+    timing = trials.habits.timing
+    if not timing.is_skipping:
+        is_traced = trials.is_traced
+        timing.obstacle = trials.application.clock.obstacle if is_traced else "it needs ptrace"
+        timing.is_skipping = not timing.obstacle
+    return timing.is_skipping
+
+
+def record_long(trials: SweepTrials, least_s: float = 0.0) -> Attempts[bool]:
+    """Return whether the sweep can continue."""
+    timing, findings = trials.habits.timing, trials.findings
+    horizon_s = max(least_s, timing.horizon_s(trials.settings))
+    look_ahead_s = horizon_s + _MARGIN_S if horizon_s > SHORT_HORIZON_S else 0.0
+    began_s = real_time_s()
+    trace = yield from trials.make(
+        NextAttempt(NO_FAULTS, "recording", look_ahead_s=look_ahead_s)
+    )
+    if trace.result != "passed":
+        again = yield from trials.make(NextAttempt(NO_FAULTS, "recording"))
+        if again.result != "passed":
+            findings.obstacle = Reason(
+                TEST_ERROR,
+                f"on the clock that skips idle time, and without a fault, {again.finished.record.text}",
+                f"if the test is not flaky, set {SWITCH}=0 to sweep without tracers",
+            )
+            return False
+    if not look_ahead_s:
+        return True
+    if trace.result != "passed":
+        text = trace.finished.record.text
+        timing.obstacle = f"after a long wait without a fault, {text}"
+    else:
+        timing.obstacle = trace.clock_obstacle
+    timing.look_ahead_s = 0.0 if timing.obstacle else real_time_s() - began_s
+    if timing.obstacle and not timing.expiry:
+        timing.holds_s = math.inf
+    if timing.expiry:
+        _report_expiry(trials)
+    return True
+
+
+def _report_expiry(trials: SweepTrials) -> None:
+    timing = trials.habits.timing
+    failure = f"without any fault, the check stops passing after {span(timing.holds_s * 1e9)}"
+    if timing.repeated_write is not None:
+        text = f"{failure}, when the call {timing.repeated_write} is repeated: {timing.expiry}"
+        advice = "find out why the work is repeated; to ignore that, set recovery_s to less"
+        trials.findings.gaps.append(Reason("unchecked", text, advice))
+        return
+    text = f"later damage that no unusual call accompanies; {failure}"
+    trials.findings.remarks.append(Remark(Label.UNCHECKED, f"{text} ({timing.expiry})", text))
