@@ -147,10 +147,22 @@ class Likeness(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     requests: frozenset[str] | None = None
     replies: frozenset[str] | None = None
 
+    def includes_request(self, request: Iterable[str]) -> bool:
+        return self.requests is None or not self.requests.isdisjoint(request)
+
     def includes(self, request: Iterable[str], reply: Iterable[str]) -> bool:
-        if self.requests is not None and self.requests.isdisjoint(request):
+        if not self.includes_request(request):
             return False
         return self.replies is None or not self.replies.isdisjoint(reply)
+
+
+class Mute(msgspec.Struct, frozen=True, kw_only=True):
+    """Calls that are not reported, unless a trigger counts them or their reply is another one."""
+
+    link: str
+    signature: str
+    outcome: str
+    likeness: Likeness
 
 
 class Action(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -248,8 +260,8 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A request to the proxy process.
 
     Attributes:
-        op: ``open``, ``set``, ``arm``, ``disarm``, ``watch``, ``triggers``, ``keep``, ``act``,
-            ``resend``, ``counts`` or ``ping``.
+        op: ``open``, ``set``, ``arm``, ``disarm``, ``watch``, ``triggers``, ``mute``, ``keep``,
+            ``act``, ``resend``, ``counts`` or ``ping``.
         links: the links to create, for ``open``.
         seed: the seed for jitter, for ``open``.
         states: the new link states, for ``set``.
@@ -261,6 +273,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         catalog: for ``watch``, which SQL views and functions may write.
         random_names: for ``watch``, further parts of signatures to mask.
         triggers: all calls that are held from now on, for ``triggers``.
+        mutes: all calls that are no longer reported, for ``mute``.
         call: the number of a held call, for ``keep`` and ``act``.
         side: the side of that call.
         action: what happens to it, for ``act``.
@@ -278,6 +291,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     catalog: SqlCatalog = NO_CATALOG
     random_names: RandomNames = NO_RANDOM_NAMES
     triggers: tuple[Trigger, ...] = ()
+    mutes: tuple[Mute, ...] = ()
     call: int = 0
     side: str = ""
     action: Action = Action()

@@ -72,7 +72,7 @@ class _Server:
             self._arm(request)
         elif request.op == "disarm":
             return Reply(id=request.id, report=self._disarm(request.trap_id))
-        elif request.op in ("watch", "triggers", "keep", "act"):
+        elif request.op in ("watch", "triggers", "mute", "keep", "act"):
             self._control_calls(request)
         elif request.op == "resend":
             name, data = self._watch.copy
@@ -99,6 +99,8 @@ class _Server:
             self._watch.random_names = request.random_names
         elif request.op == "triggers":
             self._watch.set_triggers(request.triggers)
+        elif request.op == "mute":
+            self._watch.set_mutes(request.mutes)
         elif request.op == "keep":
             self._watch.keep(request.call, request.side)
         else:

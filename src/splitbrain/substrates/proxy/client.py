@@ -20,6 +20,7 @@ from splitbrain.substrates.proxy import (
     HeldCall,
     LinkSpec,
     LinkState,
+    Mute,
     Reply,
     Request,
     TrapReport,
@@ -118,6 +119,10 @@ class Proxies:
     def set_triggers(self, triggers: Sequence[Trigger]) -> None:
         """Select the reported calls that are held. This has taken effect after ``catch_up``."""
         self._send(Request(id=0, op="triggers", triggers=tuple(triggers)))
+
+    def set_mutes(self, mutes: Sequence[Mute]) -> None:
+        """Select the calls that are not worth a report."""
+        self._send(Request(id=0, op="mute", mutes=tuple(mutes)))
 
     async def catch_up(self) -> None:
         """Wait until the listener has received every call so far."""

@@ -17,7 +17,14 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from splitbrain.substrates.proxy import UNCONFIRMED_HOLD_S, Action, HeldCall, LinkState, Trigger
+from splitbrain.substrates.proxy import (
+    UNCONFIRMED_HOLD_S,
+    Action,
+    HeldCall,
+    LinkState,
+    Mute,
+    Trigger,
+)
 from splitbrain.substrates.proxy.knowledge import NO_CATALOG, NO_RANDOM_NAMES
 
 
@@ -67,6 +74,9 @@ class CallWatch:
         self._expired: set[int] = set()
         self._holds: dict[tuple[int, str], _Hold] = {}
         self._cuts = Counter[str]()
+        self._mutes: dict[tuple[str, str], list[Mute]] = {}
+        self._muted: set[int] = set()
+        """The pending calls whose request was not reported."""
 
     def set_triggers(self, triggers: Sequence[Trigger]) -> None:
         """Replace the triggers. One that keeps its ID continues to count."""
@@ -74,14 +84,39 @@ class CallWatch:
         self._matches = Counter({trigger.id: self._matches[trigger.id] for trigger in triggers})
         self._expired.intersection_update(self._matches)
 
+    def set_mutes(self, mutes: Sequence[Mute]) -> None:
+        self._mutes = {}
+        for mute in mutes:
+            self._mutes.setdefault((mute.link, mute.signature), []).append(mute)
+
+    def _is_muted(self, call: HeldCall) -> bool:
+        mutes = self._mutes.get((call.link, call.signature), ())
+        if call.side == "request":
+            is_muted = any(
+                mute.likeness.includes_request(call.request_digests) for mute in mutes
+            )
+            if is_muted and call.has_reply:
+                self._muted.add(call.number)
+            return is_muted
+        if call.number not in self._muted:
+            return False
+        self._muted.remove(call.number)
+        return call.side == "abandoned" or any(
+            mute.outcome == call.outcome
+            and mute.likeness.includes(call.request_digests, call.reply_digests)
+            for mute in mutes
+        )
+
     def offer(self, call: HeldCall, gate: HoldingGate | None) -> bool:
         """Report a call, and return whether its gate must wait. An abandoned call has no gate."""
         if self.random_names.patterns:
             call = replace(call, signature=self.random_names.mask(call.signature))
+        matching = [trigger for trigger in self._triggers if trigger.matches(call)]
+        if not matching and self._is_muted(call):
+            return False
         if gate is None:
             self._report(call)
             return False
-        matching = [trigger for trigger in self._triggers if trigger.matches(call)]
         ids = tuple(trigger.id for trigger in matching)
         self._matches.update(ids)
         acting = next(filter(self._is_acting, matching), None)

@@ -96,6 +96,7 @@ class CallRouter:
 
     def close(self) -> None:
         self.is_closed = True
+        self._traffic.end_long_wait()
         self._triggers.update((), may_act=False)
 
     def update_triggers(self, *, may_act: bool) -> None:

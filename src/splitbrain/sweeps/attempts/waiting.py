@@ -19,7 +19,7 @@ from splitbrain.sweeps.observing.traffic import AttemptTraffic
 RECHECK_S: Final = 0.25
 _STEP_S: Final = 5.0
 """The longest skip after which the sweep looks at the application again."""
-_SLACK_SHARE, _SLACK_MAX_S = 0.01, 1.0
+_SLACK_SHARE, _SLACK_MAX_S = 0.01, 0.5
 """The ticks of Redis may be late by this share of the time since the application has last worked."""
 _REVIEW_S: Final = 10.0
 _SPEED_MIN: Final = 10.0

@@ -5,7 +5,8 @@ How often a check is tried, and how often the application polls, depends on timi
 checks are therefore not numbered, and a call that shares its name with idle ones has a number that
 skips them.
 
-A long wait has thousands of idle calls, and slower *routines* such as heartbeats. Neither are kept.
+A long wait has thousands of idle calls, and slower *routines* such as heartbeats. Neither are kept,
+and the proxy stops reporting each kind that has occurred.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, CallPoint, Name
-from splitbrain.substrates.proxy import CONNECT, HeldCall
+from splitbrain.substrates.proxy import CONNECT, HeldCall, Likeness, Mute
 from splitbrain.substrates.proxy.knowledge import (
     NO_CATALOG,
     NO_RANDOM_NAMES,
@@ -157,6 +158,7 @@ class AttemptTraffic:
         is_learning: bool,
         horizon_s: float = 0.0,
     ) -> None:
+        self._application = application
         self._links = application.links
         self.habits = habits
         self.began_ns = began_ns
@@ -189,6 +191,7 @@ class AttemptTraffic:
         self._is_in_long_wait = False
         self._expects_routines = False
         self._late_kinds = Counter[tuple[Name, str]]()
+        self._mutes: dict[Mute, None] = {}
         self._unlisted: set[Observed] = set()
         """The pending calls of a long wait, which are kept only if they turn out to be work."""
 
@@ -290,10 +293,28 @@ class AttemptTraffic:
         if held.side != "reply" or call.is_excluded:
             return True
         call.outcome, call.reply_digests = held.outcome, held.reply_digests
-        if self.habits.idle.includes(call) or self._is_routine(call.kind):
-            return True
-        self.all_calls.append(call)
-        return False
+        if self._is_routine(call.kind):
+            self._mute(held, Likeness())
+        elif self.habits.idle.includes(call):
+            self._mute(held, self.habits.idle.likeness(*call.kind) or Likeness())
+        else:
+            self.all_calls.append(call)
+            return False
+        return True
+
+    def _mute(self, held: HeldCall, likeness: Likeness) -> None:
+        mute = Mute(
+            link=held.link, signature=held.signature, outcome=held.outcome, likeness=likeness
+        )
+        if self._is_in_long_wait and mute not in self._mutes:
+            self._mutes[mute] = None
+            self._application.proxies.set_mutes(list(self._mutes))
+
+    def end_long_wait(self) -> None:
+        self._is_in_long_wait = self._expects_routines = False
+        if self._mutes:
+            self._mutes.clear()
+            self._application.proxies.set_mutes(())
 
     def _observe_request(self, held: HeldCall, call: Observed) -> list[CallPoint]:
         if held.signature == CONNECT:
@@ -411,7 +432,7 @@ class AttemptTraffic:
         if not self.is_armed:
             self.armed_s = time.monotonic()
         self.actions += 1
-        self._is_in_long_wait = self._expects_routines = False
+        self.end_long_wait()
         self._observed_until.clear()
 
     def end_action(self) -> None:

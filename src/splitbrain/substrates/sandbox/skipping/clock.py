@@ -32,8 +32,8 @@ _INTERRUPTED: Final = (-errno.EINTR, -512, -513, -514, _RESTART_BLOCK)
 _UNNOTICED: Final = (0, signal.SIGSTOP, signal.SIGCONT)
 _TICK_NS: Final = 150_000_000
 """The longest wait of a ticker that may be late."""
-_HEAD_START_NS: Final = 5_000_000
-"""A late tick precedes the next exact deadline by this much, so that it can still prevent a timeout."""
+_TIMEOUT_NS, _HEAD_START_NS = BILLION, 5_000_000
+"""A late tick precedes the end of so long a wait by so much, since its reply may prevent a timeout."""
 _FIRST_NAP_NS, _LONGEST_NAP_NS = 30_000, 2_000_000
 _WAKING_NS: Final = 250_000
 """A thread that has been woken usually stops again sooner than this, so no scan is needed."""
@@ -49,7 +49,8 @@ class _Wait:
         key: its arguments, as ``/proc`` shows them.
         due_ns: is infinite once the thread has been interrupted for its timeout.
         is_ours: whether the kernel would end it too late.
-        is_tick: whether it may be late.
+        length_ns: its timeout.
+        tick_ns: for a wait that may be late, its own deadline.
         is_resumed: whether the thread is about to repeat it, without having noticed an interruption.
         delay_ns: how much later to look again, if the thread is running at the deadline.
         switches: for the timeout of a socket, how often the thread had blocked.
@@ -60,8 +61,9 @@ class _Wait:
     arguments: Sequence[int]
     key: bytes
     due_ns: float
+    length_ns: int
     is_ours: bool
-    is_tick: bool = False
+    tick_ns: int = 0
     is_resumed: bool = False
     delay_ns: int = _FIRST_NAP_NS
     switches: str = ""
@@ -233,8 +235,11 @@ class Clock:
             return
         is_absolute = timeout.clock is not None
         is_ours = is_absolute and bool(self._offset_ns)
-        is_tick = thread.member.role == "ticker" and timeout.value_ns <= _TICK_NS
-        self._keep(_Wait(thread, number, arguments, key, due_ns, is_ours, is_tick))
+        length_ns = due_ns - self.now_ns() if is_absolute else timeout.value_ns
+        wait = _Wait(thread, number, arguments, key, due_ns, length_ns, is_ours)
+        if thread.member.role == "ticker" and length_ns <= _TICK_NS:
+            wait.tick_ns = due_ns
+        self._keep(wait)
 
     def _keep(self, wait: _Wait) -> None:
         self._waits[wait.thread.tid] = wait
@@ -350,20 +355,28 @@ class Clock:
                 self._keep(wait)
             elif timeout_ns := sockets.timeout_ns(thread, arguments[0] & 0xFFFFFFFF, option):
                 key, due_ns = b" %b " % b" ".join(words[:6]), self.now_ns() + timeout_ns
-                wait = _Wait(thread, int(number), arguments, key, due_ns, is_ours=False)
+                wait = _Wait(thread, int(number), arguments, key, due_ns, timeout_ns, False)
                 wait.switches = switches
                 self._keep(wait)
 
-    def _jump(self) -> None:
-        exact_ns = min(self._until_ns, self._timers.next_ns)
-        tick_ns = math.inf
+    def _delay_ticks(self) -> None:
+        """Make each tick as late as it may be."""
+        timeouts_ns = (
+            wait.due_ns
+            for wait in self._waits.values()
+            if wait.length_ns >= _TIMEOUT_NS and wait.thread.member.role == "program"
+        )
+        latest_ns = min(timeouts_ns, default=math.inf) - _HEAD_START_NS
         for wait in self._waits.values():
-            if wait.is_tick:
-                tick_ns = min(tick_ns, wait.due_ns)
-            elif wait.thread.member.role != "test":
-                exact_ns = min(exact_ns, wait.due_ns)
-        latest_tick_ns = min(tick_ns + self._slack_ns, exact_ns - _HEAD_START_NS)
-        target_ns = min(exact_ns, max(tick_ns, latest_tick_ns))
+            if wait.tick_ns:
+                wait.due_ns = max(wait.tick_ns, min(wait.tick_ns + self._slack_ns, latest_ns))
+
+    def _jump(self) -> None:
+        self._delay_ticks()
+        deadlines_ns = [
+            wait.due_ns for wait in self._waits.values() if wait.thread.member.role != "test"
+        ]
+        target_ns = min(self._until_ns, self._timers.next_ns, *deadlines_ns)
         step_ns = max(0, int(target_ns) - self.now_ns())
         self._offset_ns += step_ns
         self._wall_offset_ns += step_ns
@@ -393,7 +406,7 @@ class Clock:
     def _interrupt(self, wait: _Wait, now_ns: int) -> None:
         """A running thread may be in another call, which an interruption could cut short."""
         thread = wait.thread
-        wait.due_ns = math.inf
+        wait.due_ns, wait.tick_ns = math.inf, 0
         with contextlib.suppress(OSError):
             line = thread.read_call()
             if line.startswith(b"r"):

@@ -56,7 +56,7 @@ class Share:
 
 
 @functools.cache
-def _unsupported() -> str:
+def unsupported() -> str:
     """Return why this machine cannot have the clock, or ""."""
     machine = os.uname().machine
     if machine != "x86_64":
@@ -89,10 +89,10 @@ class Skipping:
 
     @property
     def obstacle(self) -> str:
-        return _unsupported() or self.clock.obstacle
+        return unsupported() or self.clock.obstacle
 
     def share(self, name: str, role: calls.Role) -> Share | None:
-        return None if _unsupported() else Share(self.clock, Member(name, role))
+        return None if unsupported() else Share(self.clock, Member(name, role))
 
     def step(self) -> float:
         """Return when to call this again, at the latest."""

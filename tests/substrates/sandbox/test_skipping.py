@@ -1,0 +1,144 @@
+"""The skipping clock ends every wait at its deadline, and never passes work that is in progress."""
+
+import platform
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from splitbrain.substrates.sandbox.skipping.service import unsupported
+from tests.substrates.sandbox.machines import run
+
+pytestmark = [
+    pytest.mark.processes,
+    pytest.mark.skipif(platform.machine() != "x86_64", reason="only x86-64 can skip time"),
+    pytest.mark.skipif(bool(unsupported()), reason="this machine forbids the skipping clock"),
+]
+
+SKIP = """
+import threading, time
+from splitbrain.substrates.sandbox.messages import SKIP
+proxy = subprocess.Popen(["cat"], stdin=subprocess.PIPE)
+connection, other_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
+assert not sandbox.start_clock(proxy.pid, other_end)
+{before}
+prefix = sandbox.tracing_prefix("web", None, "program", is_keeper=False)
+program = subprocess.Popen([*prefix, *{argv}], stdout=subprocess.PIPE, text=True)
+connection.send(SKIP.pack(2**62, 0))
+{meanwhile}
+result = program.stdout.read()
+"""
+
+
+def output_of(program, tmp_path, *, before="", meanwhile="", machine="namespaces"):
+    """Run a command or a program in Python, and skip all idle time until it exits."""
+    argv = [sys.executable, "-S", "-c", program] if isinstance(program, str) else program
+    code = SKIP.format(argv=argv, before=before, meanwhile=meanwhile)
+    return run(code, tmp_path, machine)[0].strip()
+
+
+@pytest.mark.skipif(not shutil.which("cc"), reason="requires a C compiler")
+@pytest.mark.parametrize("machine", ["namespaces", "no-namespaces"])
+def test_each_kind_of_wait_takes_exactly_its_time(machine, tmp_path):
+    program = tmp_path / "waits"
+    subprocess.run(["cc", "-o", program, Path(__file__).with_name("waits.c")], check=True)
+    command = ["sh", "-c", f"{program}; echo $?"]
+    assert output_of(command, tmp_path, machine=machine) == "0"
+
+
+EXCHANGES = """
+import os, socket, time
+listener = socket.create_server(("127.0.0.1", 0))
+if not os.fork():
+    peer, _ = listener.accept()
+    while peer.recv(2, socket.MSG_WAITALL):
+        peer.send(b"a")
+    os._exit(0)
+client = socket.create_connection(listener.getsockname(), timeout=30)
+for _ in range(300):
+    client.send(b"a")  # Nagle's algorithm would hold the second byte
+    client.send(b"b")
+    client.recv(1)
+print("no timeout")
+"""
+FULL_BACKLOG = """
+import socket, threading, time
+listener = socket.create_server(("127.0.0.1", 0), backlog=0)
+first = socket.create_connection(listener.getsockname())
+threading.Timer(0.5, listener.accept).start()
+socket.create_connection(listener.getsockname(), timeout=30)
+print("no timeout")
+"""
+
+
+@pytest.mark.parametrize("program", [EXCHANGES, FULL_BACKLOG], ids=["bytes", "handshake"])
+def test_no_time_is_skipped_while_the_kernel_delivers(program, tmp_path):
+    assert output_of(program, tmp_path) == "no timeout"
+
+
+SLOW_SERVER = """
+server = socket.create_server(("127.0.0.1", 0))
+os.environ["PORT"] = str(server.getsockname()[1])
+"""
+SLOW_REPLY = """
+peer, _ = server.accept()
+time.sleep(0.3)
+peer.send(b"no timeout")
+"""
+CLIENT = """
+import os, socket
+print(socket.create_connection(("127.0.0.1", int(os.environ["PORT"])), timeout=30).recv(99).decode())
+"""
+
+
+def test_no_time_is_skipped_while_a_program_waits_for_the_test(tmp_path):
+    assert output_of(CLIENT, tmp_path, before=SLOW_SERVER, meanwhile=SLOW_REPLY) == "no timeout"
+
+
+AGES = """
+import os, time
+from pathlib import Path
+time.sleep(3600)
+Path("lock").touch()
+time.sleep(0.1)
+end_s = os.times().elapsed + 0.05  # longer than a tick of the clock that files get
+while os.times().elapsed < end_s:
+    pass
+fresh_s = time.time() - os.stat("lock").st_mtime
+time.sleep(600)
+print(round(fresh_s / 60), round((time.time() - os.stat("lock").st_mtime) / 60))
+"""
+
+
+def test_a_file_ages_with_the_clock(tmp_path):
+    assert output_of(AGES, tmp_path) == "0 10"
+
+
+TIME_LIMIT = """
+program.wait()
+began_s, began_real_s = time.monotonic(), os.times().elapsed
+threading.Event().wait(0.5)
+assert os.times().elapsed - began_real_s > 0.4
+assert time.monotonic() - began_s > 86_400
+"""
+
+
+def test_the_waits_of_the_test_take_real_time(tmp_path):
+    keeps_skipping = 'sleeper = subprocess.Popen([*prefix, "sleep", "999999"]); time.sleep(0)'
+    meanwhile = TIME_LIMIT.replace("threading.Event", f"{keeps_skipping}\nthreading.Event")
+    output_of(["true"], tmp_path, meanwhile=meanwhile)
+
+
+def test_a_busy_thread_holds_the_clock_and_is_named(tmp_path):
+    meanwhile = """
+program.stdout.readline()
+before = sandbox.clock_usage()
+time.sleep(0.5)
+after = sandbox.clock_usage()
+assert after.skipped_s == before.skipped_s
+assert after.cause == "the thread sh of web is hardly ever idle", after
+program.kill()
+"""
+    output_of(["sh", "-c", "echo; while :; do :; done"], tmp_path, meanwhile=meanwhile)
