@@ -72,6 +72,7 @@ nav:
           - performance.md
       - Applications:
           - reference/sweeps.md
+          - reference/timers.md
           - reference/suite-sweeps.md
           - reference/stacks.md
       - Runs and hunts:

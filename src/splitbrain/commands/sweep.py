@@ -88,8 +88,8 @@ _SETTINGS = (
         SECONDS,
         "SECONDS",
         (
-            "Time that the application needs to recover from a fault. A check fails only "
-            "after four times as long. Default: 5."
+            "Longest acceptable recovery from a fault. Default: 75 minutes if idle time can be "
+            "skipped, and otherwise no bound."
         ),
     ),
     (
@@ -102,7 +102,10 @@ _SETTINGS = (
         "--stall-s",
         SECONDS,
         "SECONDS",
-        "Duration of a late request, a pause or a partition. Default: 3.",
+        (
+            "Duration of a late request, a pause or a partition. Default: 3, but background "
+            "work stalls until it has been taken over."
+        ),
     ),
     (
         "--ready-s",

@@ -1,0 +1,53 @@
+"""A worker with production timers: ``python leaseholder.py [TRAIT...]``.
+
+It takes a lease of five minutes on the first job, adds the job to a total, and removes it.
+"""
+
+import os
+import sys
+import threading
+import time
+import uuid
+
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+FENCED = """
+if redis.call('get', 'lease') == ARGV[1] then
+    redis.call('incr', 'total')
+    redis.call('lpop', 'jobs')
+end
+"""
+traits = sys.argv[1:]
+queue = redis.from_url(os.environ["QUEUE"], retry=Retry(NoBackoff(), 0))
+
+
+def finish(token):
+    if "two-steps" in traits:
+        queue.incr("total")
+        queue.lpop("jobs")
+    elif "unfenced" in traits:
+        queue.pipeline().incr("total").lpop("jobs").execute()
+    elif "gives-up" in traits and queue.incr("deliveries") > 2:
+        queue.lpop("jobs")
+    else:
+        queue.eval(FENCED, 0, token)
+
+
+def spin():
+    while True:
+        pass
+
+
+if "spins" in traits:
+    threading.Thread(target=spin, daemon=True).start()
+while True:
+    token = uuid.uuid4().hex
+    if queue.llen("jobs") and queue.set("lease", token, nx=True, ex=300):
+        if "slow" in traits:
+            time.sleep(120)
+        finish(token)
+        if "expires" in traits:
+            queue.expire("total", 600)
+    time.sleep(1)

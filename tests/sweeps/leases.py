@@ -1,0 +1,78 @@
+"""A user's sweeps of ``leaseholder.py``. ``test_timers.py`` runs them, and checks each verdict."""
+
+import contextlib
+from pathlib import Path
+
+import pytest
+import redis
+
+import splitbrain as sb
+
+pytestmark = pytest.mark.sweep(
+    depth="writes", faults=["kill"], exclude="client->queue", controls=False, startup=False
+)
+
+
+def stack(*traits, nodes=1):
+    worker = sb.Service(command=["{python}", "leaseholder.py", *traits], nodes=nodes)
+    services = {"queue": sb.Service("redis"), "worker": worker}
+    return sb.Stack(services, env={"QUEUE": "{queue}"}, directory=Path(__file__).parent)
+
+
+def add_once(sweep):
+    with contextlib.closing(redis.from_url(sweep.url("queue"))) as queue:
+        sweep.act(lambda: queue.rpush("jobs", "job"))
+
+        @sweep.eventually
+        def added_once():
+            assert queue.get("total") == b"1"
+
+
+@pytest.mark.sweep(stack())
+def test_slow_recovery(sweep):
+    add_once(sweep)
+
+
+@pytest.mark.sweep(stack("two-steps"), exclude=["client->queue", "worker->queue SET*"])
+def test_late_duplicate(sweep):
+    add_once(sweep)
+
+
+@pytest.mark.sweep(stack(), recovery_s=60)
+def test_missed_bound(sweep):
+    add_once(sweep)
+
+
+@pytest.mark.sweep(stack(), recovery_s=400)
+def test_kept_bound(sweep):
+    add_once(sweep)
+
+
+@pytest.mark.sweep(stack("slow"))
+def test_slow_job(sweep):
+    add_once(sweep)
+
+
+@pytest.mark.sweep(stack("expires"))
+def test_expiring_result(sweep):
+    add_once(sweep)
+
+
+@pytest.mark.sweep(stack("spins"))
+def test_busy_thread(sweep):
+    add_once(sweep)
+
+
+@pytest.mark.sweep(stack(nodes=2), faults=["pause"])
+def test_fenced_write(sweep):
+    add_once(sweep)
+
+
+@pytest.mark.sweep(stack("unfenced", nodes=2), faults=["pause"])
+def test_unfenced_write(sweep):
+    add_once(sweep)
+
+
+@pytest.mark.sweep(stack("gives-up"), depth="full")
+def test_job_that_kills_twice(sweep):
+    add_once(sweep)
