@@ -264,5 +264,7 @@ class Horizon:
             return
         late = set(traffic.calls[self._first_late_call :])
         self._timing.routines |= {call.kind for call in late}
+        writes = {call.name for call in late if call.has_effect}
+        self._timing.late_writes |= writes - self._timing.names
         del traffic.calls[self._first_late_call :]
         traffic.all_calls[:] = (call for call in traffic.all_calls if call not in late)

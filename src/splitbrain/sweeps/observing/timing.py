@@ -28,6 +28,7 @@ class Timing:
         checks: how often the test calls ``eventually``.
         lasting_checks: the numbers of the earlier checks that still pass when the last one does.
         routines: the kinds of calls that programs make long after the test, such as heartbeats.
+        late_writes: the writes among them that no other recording has.
         holds_s: for how long after the first action the checks are known to pass.
         expiry: how they have failed after that time, if they have.
         repeated_write: a write of the test whose repetition has immediately preceded that failure.
@@ -41,6 +42,7 @@ class Timing:
     checks: int = 0
     lasting_checks: set[int] = field(default_factory=set)
     routines: set[tuple[Name, str]] = field(default_factory=set)
+    late_writes: set[Name] = field(default_factory=set)
     holds_s: float = math.inf
     expiry: str = ""
     repeated_write: Name | None = None

@@ -83,6 +83,10 @@ def _timer_assumption(findings: SweepFindings, settings: SweepSettings) -> Itera
         if timing.obstacle and settings.recovery_s is None:
             summary += f", since idle time could not be skipped ({timing.obstacle})"
         yield Remark(Label.ASSUMED, f"{summary}; if one does, raise recovery_s", summary)
+    if late := sorted(timing.late_writes):
+        summary = f"{plural(len(late), 'write')} long after the test"
+        examples = and_list([str(name) for name in late[:_EXAMPLES_MAX]])
+        yield Remark(Label.UNTESTED, f"{summary}, such as {examples}", summary)
     for reason, number in findings.cut_short.items():
         yield Remark(Label.UNCHECKED, f"late effects in {plural(number, 'attempt')} ({reason})")
     if not faults_in(findings.passed).isdisjoint(STALLS):
