@@ -49,10 +49,13 @@ class Cache:
             prefix = self._once("conda", variant.conda, partial(_install_conda, variant.conda))
             programs.append(prefix / "bin")
         if variant.pypi:
-            prefix = self._once(
-                "pypi", variant.pypi, partial(self._install_release, variant.pypi)
+            create = partial(self._install_releases, ["--no-deps", variant.pypi])
+            modules.append(self._once("pypi", variant.pypi, create) / "site-packages")
+        if case.packages:
+            create = partial(self._install_releases, case.packages.split())
+            modules.append(
+                self._once("packages", _digest(case.packages), create) / "site-packages"
             )
-            modules.append(prefix / "site-packages")
         if case.sdist:
             prefix = self._once("sdist", case.sdist, partial(self._unpack_sdist, case.sdist))
             (project,) = (prefix / "unpacked").iterdir()
@@ -87,10 +90,10 @@ class Cache:
         _run(*install, "-c", constraints, "-e", f"{self._checkout}[postgres,redis]")
         _run(*install, "-r", REQUIREMENTS)
 
-    def _install_release(self, requirement: str, directory: Path) -> None:
+    def _install_releases(self, arguments: list[str], directory: Path) -> None:
         pip = self._environment / "bin" / "pip"
         target = directory / "site-packages"
-        _run(pip, "install", "--quiet", "--no-deps", "--target", target, requirement)
+        _run(pip, "install", "--quiet", "--target", target, *arguments)
 
     def _unpack_sdist(self, requirement: str, directory: Path) -> None:
         download = [self._environment / "bin" / "pip", "download", "--quiet", "--no-deps"]

@@ -14,13 +14,15 @@ HERE = Path(__file__).resolve().parent
 class Variant:
     """One program to sweep. A defect has a defective and a fixed variant.
 
+    A worker is correct, and has two variants with planted bugs.
+
     Attributes:
         pypi: a release that replaces the one in requirements.txt.
         conda: a package of conda-forge, whose programs are put on the PATH.
         arguments: further arguments of the sweep, such as a pytest plugin with the fix.
     """
 
-    name: Literal["defective", "fixed", "correct"]
+    name: Literal["defective", "fixed", "correct", "loss", "duplicate"]
     pypi: str = ""
     conda: str = ""
     arguments: str = ""
@@ -34,6 +36,7 @@ class Case:
         kind: how the sweep gets its actions: from commands, a marked test or an existing suite.
         arguments: further arguments of the sweep.
         sdist: the source distribution on PyPI in whose directory a suite runs.
+        packages: releases that are installed with their dependencies, and precede requirements.txt.
         env: environment variables of the sweep.
         evidence: a regular expression. An invalid verdict has found the defect only if it matches.
         same_cause_as: the case that already counts this defect.
@@ -45,6 +48,7 @@ class Case:
     env: dict[str, str]
     arguments: str = ""
     sdist: str = ""
+    packages: str = ""
     evidence: str = ""
     same_cause_as: str = ""
 
@@ -59,7 +63,11 @@ def read_cases() -> list[Case]:
         _case(name, entry, ["defective", "fixed"]) for name, entry in manifest["defect"].items()
     ]
     correct = [_case(name, entry, ["correct"]) for name, entry in manifest["correct"].items()]
-    return defects + correct
+    workers = [
+        _case(f"{name}-worker", entry, ["correct", "loss", "duplicate"])
+        for name, entry in manifest["worker"].items()
+    ]
+    return defects + correct + workers
 
 
 def _case(name: str, entry: dict[str, Any], variant_names: list[Any]) -> Case:

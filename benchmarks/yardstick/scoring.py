@@ -26,7 +26,7 @@ class Result:
             return "error"
         if verdict == "unknown":
             return "unknown"
-        if self.variant.name != "defective":
+        if self.variant.name in ("fixed", "correct"):
             return "passed" if verdict == "valid" else "false alarm"
         if verdict == "valid":
             return "missed"
@@ -38,6 +38,8 @@ class Result:
             return "correct programs"
         if self.variant.name == "fixed":
             return "fixed variants"
+        if self.variant.name != "defective":
+            return "planted bugs"
         return "repeated defects" if self.case.same_cause_as else "defects"
 
 
@@ -58,6 +60,7 @@ def summary(results: list[Result]) -> list[str]:
     groups = {
         "defects": for_defects,
         "repeated defects": for_defects,
+        "planted bugs": for_defects,
         "fixed variants": for_others,
         "correct programs": for_others,
     }

@@ -37,7 +37,7 @@ def finish(token):
 
 def spin():
     while True:
-        pass
+        time.sleep(1e-5)
 
 
 if "spins" in traits:
@@ -48,6 +48,9 @@ while True:
         if "slow" in traits:
             time.sleep(120)
         finish(token)
-        if "expires" in traits:
-            queue.expire("total", 600)
+        if "expires" in traits or "expires-soon" in traits:
+            queue.expire("total", 600 if "expires" in traits else 60)
+        if "repeats" in traits or "reports" in traits:
+            time.sleep(900)
+            queue.incr("total" if "repeats" in traits else "reports")
     time.sleep(1)

@@ -11,10 +11,12 @@ import splitbrain as sb
 pytestmark = pytest.mark.sweep(
     depth="writes", faults=["kill"], exclude="client->queue", controls=False, startup=False
 )
+ONLY_THE_TOTAL = ["client->queue", "SET lease", "LPOP jobs"]
+UNTRACED = {"SPLITBRAIN_RECORD_CONNECTIONS": "0"}
 
 
-def stack(*traits, nodes=1):
-    worker = sb.Service(command=["{python}", "leaseholder.py", *traits], nodes=nodes)
+def stack(*traits, **settings):
+    worker = sb.Service(command=["{python}", "leaseholder.py", *traits], **settings)
     services = {"queue": sb.Service("redis"), "worker": worker}
     return sb.Stack(services, env={"QUEUE": "{queue}"}, directory=Path(__file__).parent)
 
@@ -33,7 +35,7 @@ def test_slow_recovery(sweep):
     add_once(sweep)
 
 
-@pytest.mark.sweep(stack("two-steps"), exclude=["client->queue", "worker->queue SET*"])
+@pytest.mark.sweep(stack("two-steps"), exclude=ONLY_THE_TOTAL)
 def test_late_duplicate(sweep):
     add_once(sweep)
 
@@ -58,8 +60,33 @@ def test_expiring_result(sweep):
     add_once(sweep)
 
 
-@pytest.mark.sweep(stack("spins"))
+@pytest.mark.sweep(stack("two-steps", "expires-soon"), exclude=ONLY_THE_TOTAL)
+def test_result_that_expires_before_a_recovery(sweep):
+    add_once(sweep)
+
+
+@pytest.mark.sweep(stack("two-steps", "repeats"), exclude=ONLY_THE_TOTAL)
+def test_repetition_without_a_fault(sweep):
+    add_once(sweep)
+
+
+@pytest.mark.sweep(stack("reports"), exclude=ONLY_THE_TOTAL)
+def test_late_write(sweep):
+    add_once(sweep)
+
+
+@pytest.mark.sweep(stack("spins"), exclude=ONLY_THE_TOTAL)
 def test_busy_thread(sweep):
+    add_once(sweep)
+
+
+@pytest.mark.sweep(stack(env=UNTRACED), exclude=ONLY_THE_TOTAL)
+def test_no_skipping(sweep):
+    add_once(sweep)
+
+
+@pytest.mark.sweep(stack(env=UNTRACED), recovery_s=2)
+def test_no_skipping_with_a_bound(sweep):
     add_once(sweep)
 
 

@@ -85,15 +85,15 @@ def test_the_full_form_names_the_link_of_every_call_without_faults(treatment):
     assert sum("untested" in line and "-> audit" in line for line in lines) == 1
 
 
-def test_the_settings_for_timers_share_one_line():
+def test_a_verdict_states_how_late_a_timer_may_fire():
     settings = SweepSettings(faults=("pause",))
     plan = SweepPlan(settings, (), ())
     plan.add_recordings([[call("COMMIT")]] * 2)
     findings = SweepFindings(passed=[plan.pop()], has_active_programs=True)
-    lines = conclude(findings, plan, settings, PYTEST_FLAGS).full
-    (line,) = (line for line in lines if "stall_s" in line)
-    assert "quiet_s" in line
-    assert "raise that setting" in line
+    findings.timing.obstacle = "it needs ptrace"
+    text = "\n".join(conclude(findings, plan, settings, PYTEST_FLAGS).full)
+    assert "no timer fires later than 20 s after a fault, since idle time could not be" in text
+    assert "timeouts are below 3 s (stall_s)" in text
 
 
 def test_the_longest_verdict_keeps_each_kind_of_line(tmp_path):

@@ -118,6 +118,7 @@ def test_a_file_ages_with_the_clock(tmp_path):
 
 TIME_LIMIT = """
 program.wait()
+sleeper = subprocess.Popen([*prefix, "sleep", "999999"])
 began_s, began_real_s = time.monotonic(), os.times().elapsed
 threading.Event().wait(0.5)
 assert os.times().elapsed - began_real_s > 0.4
@@ -126,9 +127,7 @@ assert time.monotonic() - began_s > 86_400
 
 
 def test_the_waits_of_the_test_take_real_time(tmp_path):
-    keeps_skipping = 'sleeper = subprocess.Popen([*prefix, "sleep", "999999"]); time.sleep(0)'
-    meanwhile = TIME_LIMIT.replace("threading.Event", f"{keeps_skipping}\nthreading.Event")
-    output_of(["true"], tmp_path, meanwhile=meanwhile)
+    output_of(["true"], tmp_path, meanwhile=TIME_LIMIT)
 
 
 def test_a_busy_thread_holds_the_clock_and_is_named(tmp_path):
