@@ -7,7 +7,6 @@ import os
 import sys
 import threading
 import time
-import uuid
 
 import redis
 from redis.backoff import NoBackoff
@@ -43,7 +42,7 @@ def spin():
 if "spins" in traits:
     threading.Thread(target=spin, daemon=True).start()
 while True:
-    token = uuid.uuid4().hex
+    token = f"{os.getpid()}-{time.time_ns()}"
     if queue.llen("jobs") and queue.set("lease", token, nx=True, ex=300):
         if "slow" in traits:
             time.sleep(120)

@@ -46,8 +46,16 @@ def test_verdict(name, tmp_path):
 
 
 def write(signature, fault="", outcome="data"):
-    name = Name("worker", "queue", signature)
-    return Observed(name, "worker-1", "queue-1", "redis", True, 0, outcome=outcome, fault=fault)
+    return Observed(
+        name=Name("worker", "queue", signature),
+        node="worker-1",
+        target="queue-1",
+        protocol="redis",
+        writes=True,
+        sent_ns=0,
+        outcome=outcome,
+        fault=fault,
+    )
 
 
 TAKE, FINISH = write("take"), write("finish")

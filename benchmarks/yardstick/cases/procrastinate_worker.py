@@ -16,7 +16,7 @@ app.task(name="pay", retry=procrastinate.RetryStrategy(max_attempts=5, wait=30))
 
 @app.periodic(cron="*/10 * * * *")
 @app.task(name="rescue")
-async def rescue(timestamp: int) -> None:  # noqa: ARG001 - Procrastinate passes it by name
+async def rescue(timestamp: int) -> None:
     for job in await app.job_manager.get_stalled_jobs():
         await app.job_manager.retry_job(job)
 

@@ -7,7 +7,7 @@ job that has begun once is skipped, so an interrupted one is never finished.
 
 import os
 import sys
-import uuid
+import time
 from collections.abc import Callable, Sequence
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import TYPE_CHECKING
@@ -30,7 +30,7 @@ def _post(path: str, key: str) -> bytes:
 def charge(order: str) -> None:
     if VARIANT == "loss" and _post("/beginnings", order) == b"known":
         return
-    _post("/charges", uuid.uuid4().hex if VARIANT == "duplicate" else order)
+    _post("/charges", str(time.time_ns()) if VARIANT == "duplicate" else order)
 
 
 def sweeping(
