@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.nemesis.triggers.call_points import Name
+from splitbrain.nemesis.triggers.call_points import AFTER, CallPoint, Name
 from splitbrain.substrates.sandbox.skipping.service import unsupported
 from splitbrain.substrates.tools.procfs import find_program
 from splitbrain.sweeps.attempts.pending import may_be_pending
@@ -46,8 +46,9 @@ def test_verdict(name, tmp_path):
 
 
 def write(signature, fault="", outcome="data"):
+    name = Name("worker", "queue", signature)
     return Observed(
-        name=Name("worker", "queue", signature),
+        name=name,
         node="worker-1",
         target="queue-1",
         protocol="redis",
@@ -55,6 +56,7 @@ def write(signature, fault="", outcome="data"):
         sent_ns=0,
         outcome=outcome,
         fault=fault,
+        after=CallPoint(AFTER, name, outcome, 1) if outcome else None,
     )
 
 
@@ -78,3 +80,11 @@ def test_only_finished_work_spares_the_look_ahead(calls, has_recovered, is_pendi
     names = {TAKE.name, FINISH.name}
     timing = Timing(work=Counter(names), names=names)
     assert may_be_pending(calls, timing, has_recovered=has_recovered) == is_pending
+
+
+def test_a_write_that_is_also_a_routine_counts_as_made_only_after_the_work_has_resumed():
+    names = {TAKE.name, FINISH.name}
+    timing = Timing(work=Counter(names), names=names, routines={FINISH.kind})
+    calls = [write("take", "kill")]
+    assert may_be_pending(calls, timing, has_recovered=True)
+    assert not may_be_pending([*calls, TAKE], timing, has_recovered=True, late_calls=[TAKE])

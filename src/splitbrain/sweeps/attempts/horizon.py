@@ -173,7 +173,12 @@ class Horizon:
             return False  # a late first execution would be legitimate
         has_timer_fired = traffic.active_s > self._faults.healed_s + self._settings.quiet_s
         has_recovered = has_timer_fired or bool(self._programs.killed)
-        return pending.may_be_pending(traffic.calls, self._timing, has_recovered=has_recovered)
+        return pending.may_be_pending(
+            traffic.calls,
+            self._timing,
+            has_recovered=has_recovered,
+            late_calls=traffic.calls_of_long_waits,
+        )
 
     def ends_with_failure(self, wait: PendingCheck, calm_s: float) -> bool:
         """Decide about a try that has failed. The check may then still be accepted."""

@@ -30,7 +30,13 @@ def missing_work(calls: Sequence[Observed], timing: Timing) -> list[Name]:
     return list(timing.work - executed)
 
 
-def may_be_pending(calls: Sequence[Observed], timing: Timing, *, has_recovered: bool) -> bool:
+def may_be_pending(
+    calls: Sequence[Observed],
+    timing: Timing,
+    *,
+    has_recovered: bool,
+    late_calls: Sequence[Observed] = (),
+) -> bool:
     """Whether a timer may still act on what a fault has left behind.
 
     That is ruled out if the programs have made all their usual writes, have repeated each failed
@@ -40,6 +46,8 @@ def may_be_pending(calls: Sequence[Observed], timing: Timing, *, has_recovered: 
     Args:
         has_recovered: whether a restart or a timer has finished the work, which explains unusual
             writes.
+        late_calls: those of a long wait, which omit the routines. If they show that the work has
+            been resumed, it is assumed to have included its writes that are also routines.
     """
     own = [call for call in calls if call.node != CLIENT and not call.is_idle]
     settled = Counter[Name]()
@@ -50,7 +58,12 @@ def may_be_pending(calls: Sequence[Observed], timing: Timing, *, has_recovered: 
             failed.discard(call.name)
         elif call.fault:
             failed.add(call.name)
-    if failed or not timing.work <= settled:
+    undone = failed.union(timing.work - settled)
+    routines = {name for name, _ in timing.routines}
+    distinctive = timing.work.keys() - routines
+    if any(call.name in distinctive and is_confirmed(call) for call in late_calls):
+        undone -= routines
+    if undone:
         return True
     unusual = [call for call in own if call.has_effect and call.name not in timing.names]
     return not has_recovered and any(call.kind not in timing.routines for call in unusual)

@@ -189,6 +189,7 @@ class AttemptTraffic:
         self._observed_until: dict[str, float] = {}
         self._has_long_waits = horizon_s > SHORT_HORIZON_S
         self._is_in_long_wait = False
+        self._first_long_wait: int | None = None
         self._expects_routines = False
         self._late_kinds = Counter[tuple[Name, str]]()
         self._mutes: dict[Mute, None] = {}
@@ -270,7 +271,14 @@ class AttemptTraffic:
     def begin_long_wait(self, *, is_work_done: bool = False) -> None:
         """Until the test's work is done or has got its fault, any unknown call may belong to it."""
         self._is_in_long_wait = self._has_long_waits
+        if self._is_in_long_wait and self._first_long_wait is None:
+            self._first_long_wait = len(self.calls)
         self._expects_routines |= is_work_done or self.has_fault
+
+    @property
+    def calls_of_long_waits(self) -> list[Observed]:
+        """The calls since the first long wait began."""
+        return [] if self._first_long_wait is None else self.calls[self._first_long_wait :]
 
     def _may_be_routine(self, call: Observed) -> bool:
         if call.is_notice or call.is_observer:
