@@ -30,6 +30,12 @@ def finish(token):
         queue.pipeline().incr("total").lpop("jobs").execute()
     elif "gives-up" in traits and queue.incr("deliveries") > 2:
         queue.lpop("jobs")
+    elif "forgets-timer" in traits:
+        try:
+            queue.eval(FENCED, 0, token)
+        except redis.ConnectionError:
+            threading.Timer(600, queue.incr, ["total"]).start()
+            queue.eval(FENCED, 0, token)
     else:
         queue.eval(FENCED, 0, token)
 
@@ -52,4 +58,7 @@ while True:
         if "repeats" in traits or "reports" in traits:
             time.sleep(900)
             queue.incr("total" if "repeats" in traits else "reports")
+        if "undoes" in traits:
+            time.sleep(900)
+            queue.decr("total")
     time.sleep(1)

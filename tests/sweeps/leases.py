@@ -70,6 +70,16 @@ def test_repetition_without_a_fault(sweep):
     add_once(sweep)
 
 
+@pytest.mark.sweep(stack("undoes"), exclude=ONLY_THE_TOTAL)
+def test_damage_without_a_fault(sweep):
+    add_once(sweep)
+
+
+@pytest.mark.sweep(stack("forgets-timer"), exclude=ONLY_THE_TOTAL, faults=["dropped-request"])
+def test_timer_after_a_retry(sweep):
+    add_once(sweep)
+
+
 @pytest.mark.sweep(stack("reports"), exclude=ONLY_THE_TOTAL)
 def test_late_write(sweep):
     add_once(sweep)

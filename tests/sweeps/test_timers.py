@@ -9,9 +9,9 @@ import pytest
 from splitbrain.nemesis.triggers.call_points import AFTER, CallPoint, Name
 from splitbrain.substrates.sandbox.skipping.service import unsupported
 from splitbrain.substrates.tools.procfs import find_program
-from splitbrain.sweeps.attempts.pending import may_be_pending
+from splitbrain.sweeps.attempts.pending import is_unfinished, reaction_in
 from splitbrain.sweeps.calls import Observed
-from splitbrain.sweeps.observing.timing import Timing
+from splitbrain.sweeps.observing.timing import Reaction, Timing
 from tests.sweeps.test_sweeps import require
 
 VERDICTS = {
@@ -22,7 +22,9 @@ VERDICTS = {
     "slow_job": "VALID: .*recovered after 7 min",
     "expiring_result": "VALID: .*without any fault, the check stops passing after",
     "result_that_expires_before_a_recovery": "failure UNKNOWN: .*known to pass for only",
-    "repetition_without_a_fault": "failure UNKNOWN: .*INCRBY total is repeated",
+    "repetition_without_a_fault": "failure UNKNOWN: .*INCRBY total is made",
+    "damage_without_a_fault": "failure UNKNOWN: .*after 15 min.*DECRBY total is made",
+    "timer_after_a_retry": "failure INVALID: .*worked again, after 10 min",
     "late_write": "VALID: .*1 write long after the test, such as worker->queue INCRBY reports",
     "busy_thread": "failure UNKNOWN: .*still missing after 20 s.* of worker is hardly ever idle",
     "no_skipping": "failure UNKNOWN: .*still missing after 20 s.*next +set recovery_s",
@@ -63,28 +65,45 @@ def write(signature, fault="", outcome="data"):
 TAKE, FINISH = write("take"), write("finish")
 
 
+NAMES = {TAKE.name, FINISH.name}
+TIMING = Timing(work=Counter(NAMES), names=NAMES)
+
+
 @pytest.mark.parametrize(
-    ("calls", "has_recovered", "is_pending"),
+    ("calls", "expected"),
     [
-        ([TAKE, FINISH], False, False),
-        ([TAKE], False, True),
-        ([TAKE, write("finish", "lost-reply")], False, True),
-        ([TAKE, write("finish", "lost-reply"), FINISH], False, False),
-        ([TAKE, write("finish", "kill")], True, False),
-        ([TAKE, write("finish", "kill", outcome="")], True, True),
-        ([TAKE, write("schedule a retry"), FINISH], False, True),
-        ([TAKE, write("schedule a retry"), FINISH], True, False),
+        ([TAKE, FINISH], False),
+        ([TAKE], True),
+        ([TAKE, write("finish", "lost-reply")], True),
+        ([TAKE, write("finish", "lost-reply"), FINISH], False),
+        ([TAKE, write("finish", "kill")], False),
+        ([TAKE, write("finish", "kill", outcome="")], True),
     ],
 )
-def test_only_finished_work_spares_the_look_ahead(calls, has_recovered, is_pending):
-    names = {TAKE.name, FINISH.name}
-    timing = Timing(work=Counter(names), names=names)
-    assert may_be_pending(calls, timing, has_recovered=has_recovered) == is_pending
+def test_work_is_unfinished_until_each_usual_write_has_succeeded(calls, expected):
+    assert is_unfinished(calls, TIMING) == expected
 
 
 def test_a_write_that_is_also_a_routine_counts_as_made_only_after_the_work_has_resumed():
-    names = {TAKE.name, FINISH.name}
-    timing = Timing(work=Counter(names), names=names, routines={FINISH.kind})
-    calls = [write("take", "kill")]
-    assert may_be_pending(calls, timing, has_recovered=True)
-    assert not may_be_pending([*calls, TAKE], timing, has_recovered=True, late_calls=[TAKE])
+    timing = Timing(work=Counter(NAMES), names=NAMES, routines={FINISH.kind})
+    killed = write("take", "kill")
+    assert is_unfinished([killed], timing)
+    assert not is_unfinished([killed, TAKE], timing, late_calls=[TAKE])
+
+
+def test_attempts_share_a_look_ahead_only_if_the_programs_have_gone_through_the_same():
+    def reaction(*calls):
+        return reaction_in([*calls, TAKE, FINISH], TIMING)
+
+    assert reaction(write("take", "kill", "")) == reaction(write("finish", "kill", ""))
+    assert reaction() == Reaction()
+    others = [
+        reaction(),
+        reaction(TAKE),
+        reaction(write("schedule a retry")),
+        reaction(write("take", "kill", "")),
+        reaction(write("take", "dropped-request", "")),
+        reaction(write("take", "read-only", "")),
+        reaction(write("finish", "dropped-request", "")),
+    ]
+    assert len(set(others)) == len(others)

@@ -179,7 +179,6 @@ class SweepAttempt:
             application,
             settings,
             self.traffic,
-            programs=self.programs,
             faults=self.faults,
             waits=self.waits,
             history=self.history,
@@ -221,6 +220,8 @@ class SweepAttempt:
         """Describe what is in progress, as in ``the action had been running for 80 s``."""
         if not self.ready_ns:
             return starting_text(self.application)
+        if self.waits.is_skipping:
+            return "an attempt was skipping idle time, to wait for the application's timers"
         if unfinished := self.history.describe_unfinished():
             return unfinished
         if self.router.is_closed:

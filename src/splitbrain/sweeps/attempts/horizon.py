@@ -1,8 +1,9 @@
 """Decides for how long a check is repeated, so that the application's timers can fire.
 
 A check that fails is tried again until the *horizon*, which counts from the end of the last fault.
-After the test's last check has passed, the attempt *looks ahead* as long as work may be pending. In
-both cases, a try follows each burst of calls, and the others become rarer as time passes.
+After the test's last check has passed, the attempt *looks ahead* while work is unfinished, or if no
+earlier attempt has done so after the same ``Reaction``. In both cases, a try follows each burst of
+calls, and the others become rarer as time passes.
 
 The *long recording* always looks ahead, without a fault. A failure counts only if that has shown
 that the time alone does not explain it.
@@ -23,10 +24,9 @@ from splitbrain.sweeps.attempts.effects import has_changed_nothing
 from splitbrain.sweeps.attempts.faults import AttemptFaults
 from splitbrain.sweeps.attempts.history import AttemptHistory
 from splitbrain.sweeps.attempts.observer import StateObserver
-from splitbrain.sweeps.attempts.programs import Programs
 from splitbrain.sweeps.attempts.request import NextAttempt
 from splitbrain.sweeps.attempts.waiting import RECHECK_S, AttemptWaits
-from splitbrain.sweeps.observing.timing import SHORT_HORIZON_S
+from splitbrain.sweeps.observing.timing import SHORT_HORIZON_S, Reaction
 from splitbrain.sweeps.observing.traffic import AttemptTraffic
 from splitbrain.sweeps.settings import PATIENCE, SweepSettings
 
@@ -70,6 +70,7 @@ class Horizon:
     Attributes:
         recovered_s: how long after its last fault the application was still working or failing.
         has_looked_ahead: whether the attempt has waited for late damage.
+        harmless: the reactions after which it has passed until the horizon.
         unproven_s: if it has failed later than the long recording has waited, that time.
     """
 
@@ -80,7 +81,6 @@ class Horizon:
         settings: SweepSettings,
         traffic: AttemptTraffic,
         *,
-        programs: Programs,
         faults: AttemptFaults,
         waits: AttemptWaits,
         history: AttemptHistory,
@@ -91,7 +91,6 @@ class Horizon:
         self._settings = settings
         self._traffic = traffic
         self._timing = traffic.habits.timing
-        self._programs = programs
         self._faults = faults
         self._waits = waits
         self._history = history
@@ -100,6 +99,8 @@ class Horizon:
         self._first_late_call = 0
         self.recovered_s = 0.0
         self.has_looked_ahead = False
+        self._reactions: set[Reaction] = set()
+        self.harmless: set[Reaction] = set()
         self.unproven_s = 0.0
 
     @property
@@ -143,7 +144,10 @@ class Horizon:
             self._repeated = self._late_writes()
         end_s = calm_s + self.length_s
         may_begin = self.is_last_check() and not self.has_looked_ahead
-        if (is_first and not may_begin) or wait.tried_s >= end_s or not self._needs_look():
+        if (is_first and not may_begin) or not self._needs_look():
+            return self._accept(wait)
+        if wait.tried_s >= end_s:
+            self.harmless = self._reactions
             return self._accept(wait)
         if is_first:
             self.has_looked_ahead = True
@@ -171,14 +175,13 @@ class Horizon:
         is_refused = not any(self._history.acknowledged)
         if is_refused and has_changed_nothing(traffic.calls, self._application.programs):
             return False  # a late first execution would be legitimate
-        has_timer_fired = traffic.active_s > self._faults.healed_s + self._settings.quiet_s
-        has_recovered = has_timer_fired or bool(self._programs.killed)
-        return pending.may_be_pending(
-            traffic.calls,
-            self._timing,
-            has_recovered=has_recovered,
-            late_calls=traffic.calls_of_long_waits,
-        )
+        reaction = pending.reaction_in(traffic.calls, self._timing)
+        self._reactions.add(reaction)
+        if pending.is_unfinished(traffic.calls, self._timing, traffic.calls_of_long_waits):
+            return True
+        if self._request.is_repetition:
+            return reaction != Reaction()
+        return reaction not in self._timing.harmless
 
     def ends_with_failure(self, wait: PendingCheck, calm_s: float) -> bool:
         """Decide about a try that has failed. The check may then still be accepted."""
@@ -249,16 +252,16 @@ class Horizon:
 
     def _late_writes(self) -> set[Name]:
         late = pending.work_in(self._traffic.calls[self._first_late_call :])
-        return {
-            call.name for call in late if call.has_effect and call.name in self._timing.work
-        }
+        own_initiative = self._timing.names - self._timing.work.keys()
+        return {call.name for call in late} - own_initiative
 
     def _note_expiry(self, wait: PendingCheck, calm_s: float) -> bool:
         """The wait continues, because the routines must be known up to the horizon."""
         timing = self._timing
         if not timing.expiry:
             timing.expiry = wait.error
-            timing.repeated_write = min(self._late_writes() - self._repeated, default=None)
+            timing.expired_s = wait.tried_s - self._traffic.armed_s
+            timing.harmful_write = min(self._late_writes() - self._repeated, default=None)
         wait.next_s = calm_s + self.length_s
         return time.monotonic() >= wait.next_s and self._accept(wait)
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
+from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
 from splitbrain.nemesis.triggers.call_points import Name
-from splitbrain.sweeps.calls import CLIENT, CRASHES, Observed
-from splitbrain.sweeps.observing.timing import Timing
+from splitbrain.sweeps.calls import CLIENT, CRASHES, GRACEFUL_STOP, Observed
+from splitbrain.sweeps.observing.timing import Reaction, Timing
 from splitbrain.sweeps.observing.traffic import is_confirmed
 
 
@@ -30,29 +31,22 @@ def missing_work(calls: Sequence[Observed], timing: Timing) -> list[Name]:
     return list(timing.work - executed)
 
 
-def may_be_pending(
-    calls: Sequence[Observed],
-    timing: Timing,
-    *,
-    has_recovered: bool,
-    late_calls: Sequence[Observed] = (),
+def is_unfinished(
+    calls: Sequence[Observed], timing: Timing, late_calls: Sequence[Observed] = ()
 ) -> bool:
-    """Whether a timer may still act on what a fault has left behind.
+    """Whether a program has omitted a usual write, or has not repeated a failed call with success.
 
-    That is ruled out if the programs have made all their usual writes, have repeated each failed
-    call with success, and have stored nothing unusual, such as a retry. A killed program has no
-    memory of its failed call.
+    A killed program has no memory of its failed call.
 
     Args:
-        has_recovered: whether a restart or a timer has finished the work, which explains unusual
-            writes.
         late_calls: those of a long wait, which omit the routines. If they show that the work has
             been resumed, it is assumed to have included its writes that are also routines.
     """
-    own = [call for call in calls if call.node != CLIENT and not call.is_idle]
     settled = Counter[Name]()
     failed = set[Name]()
-    for call in own:
+    for call in calls:
+        if call.node == CLIENT or call.is_idle:
+            continue
         if is_confirmed(call) or (call.fault in CRASHES and is_executed(call)):
             settled[call.name] += 1
             failed.discard(call.name)
@@ -63,7 +57,23 @@ def may_be_pending(
     distinctive = timing.work.keys() - routines
     if any(call.name in distinctive and is_confirmed(call) for call in late_calls):
         undone -= routines
-    if undone:
-        return True
-    unusual = [call for call in own if call.has_effect and call.name not in timing.names]
-    return not has_recovered and any(call.kind not in timing.routines for call in unusual)
+    return bool(undone)
+
+
+def reaction_in(calls: Sequence[Observed], timing: Timing) -> Reaction:
+    """Finished work may also have set a timer, in a value or in memory. Only waiting shows that."""
+    struck = [call for call in calls if call.fault and call.node != CLIENT]
+    stopped = [call for call in struck if call.fault in (*CRASHES, GRACEFUL_STOP)]
+    failures = {
+        (call.name, ERROR_FAULTS[call.fault].name if call.fault in ERROR_FAULTS else "")
+        for call in struck
+        if call not in stopped and not is_confirmed(call)
+    }
+    writes = [call for call in work_in(calls) if call.kind not in timing.routines]
+    executed = Counter(call.name for call in writes if call.has_effect)
+    return Reaction(
+        failures=frozenset(failures),
+        restarted=frozenset(call.name.caller for call in stopped),
+        unusual=frozenset(executed.keys() - timing.names),
+        has_repeated=any(executed[name] > usual for name, usual in timing.work.items()),
+    )

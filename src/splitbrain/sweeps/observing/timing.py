@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from splitbrain.nemesis.triggers.call_points import Name
 from splitbrain.sweeps.settings import PATIENCE, PERIOD_S, SweepSettings
@@ -14,6 +14,22 @@ HORIZON_S: Final = 4500.0
 """Covers the longest default timer of the common task queues, which is Celery's hour."""
 SHORT_HORIZON_S: Final = PATIENCE * PERIOD_S
 """The horizon of a sweep that must wait in real time."""
+
+
+class Reaction(NamedTuple):
+    """What the programs have gone through in an attempt. That decides which of their code has run.
+
+    Attributes:
+        failures: the calls that have failed for a surviving program, each with its injected error.
+        restarted: the services that were stopped.
+        unusual: the writes that no recording has.
+        has_repeated: whether a usual write was made more often than usual.
+    """
+
+    failures: frozenset[tuple[Name, str]] = frozenset()
+    restarted: frozenset[str] = frozenset()
+    unusual: frozenset[Name] = frozenset()
+    has_repeated: bool = False
 
 
 @dataclass
@@ -31,7 +47,9 @@ class Timing:
         late_writes: the writes among them that no other recording has.
         holds_s: for how long after the first action the checks are known to pass.
         expiry: how they have failed after that time, if they have.
-        repeated_write: a write of the test whose repetition has immediately preceded that failure.
+        expired_s: when that failure was seen.
+        harmful_write: a new or repeated write that has immediately preceded that failure.
+        harmless: the reactions after which an attempt has passed until the horizon.
         look_ahead_s: the real time that a wait until the horizon takes.
     """
 
@@ -45,7 +63,9 @@ class Timing:
     late_writes: set[Name] = field(default_factory=set)
     holds_s: float = math.inf
     expiry: str = ""
-    repeated_write: Name | None = None
+    expired_s: float = 0.0
+    harmful_write: Name | None = None
+    harmless: set[Reaction] = field(default_factory=lambda: {Reaction()})
     look_ahead_s: float = 0.0
 
     def horizon_s(self, settings: SweepSettings) -> float:

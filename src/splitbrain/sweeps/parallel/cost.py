@@ -174,7 +174,7 @@ class Estimate:
             f"an attempt takes {sum(phases):.1f} s without a fault: {and_list(parts)}",
         )
         if look_ahead_s := self._meter.look_ahead_s:
-            text = f"if a fault leaves work pending, looking ahead adds up to {duration(look_ahead_s)}"
+            text = f"each attempt that must wait for timers takes up to {duration(look_ahead_s)} more"
             yield Remark("", text)
         time_s = self._time_s(self._within(plan.depth))
         minutes = self._trials.settings.minutes

@@ -315,6 +315,7 @@ class Jobs:
         request = job.request or NextAttempt(NO_FAULTS, "recording")
         with self.lock:
             self._habits.random_names = self._trials.habits.random_names
+            self._habits.timing.harmless = self._trials.habits.timing.harmless
             assignment = assign(self._trials, request)._replace(habits=self._habits)
         settings = self._trials.settings
         waits_s = (

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from splitbrain.results.sweeps import AttemptRecord, ControlRecord, Lead
 from splitbrain.results.verdict_layout import Entry
 from splitbrain.sweeps.calls import AttemptSchedule
-from splitbrain.sweeps.observing.timing import Timing
+from splitbrain.sweeps.observing.timing import Reaction, Timing
 from splitbrain.sweeps.planning.failed_starts import FailedStart, FailedStartLead
 from splitbrain.sweeps.remarks import Reason, Remark
 
@@ -21,6 +21,7 @@ class Finished:
         directory: is relative to the sweep's.
         ignored_error: how the last request of an acknowledged action has failed, if it has.
         recovered_s: how long after its last fault the application was still working or failing.
+        harmless: the reactions after which it has passed until the horizon.
         doubt: why time, and no bug, may have caused its failure.
         unproven_s: how long the test must pass without a fault to remove that doubt, or 0.
     """
@@ -35,6 +36,7 @@ class Finished:
     has_repeated_action: bool = False
     ignored_error: str = ""
     recovered_s: float = 0.0
+    harmless: set[Reaction] = field(default_factory=set)
     doubt: Reason | None = None
     unproven_s: float = 0.0
 

@@ -271,6 +271,7 @@ class Executor:
         waited_s = next((op.value.get("waited_s", 0) for op in checks), 0)
         finished = Finished(record, request.schedule, result.sentence, evidence, waited_s)
         finished.recovered_s = attempt.horizon.recovered_s
+        finished.harmless = attempt.horizon.harmless
         if result.reason == TOO_EARLY:
             doubt = next(op.value for op in attempt.history.ops if op.f == TOO_EARLY)
             finished.doubt = Reason(TOO_EARLY, doubt["text"], doubt["advice"])

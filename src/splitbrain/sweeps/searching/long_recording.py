@@ -88,11 +88,17 @@ def record_long(trials: SweepTrials, least_s: float = 0.0) -> Attempts[bool]:
 
 def _report_expiry(trials: SweepTrials) -> None:
     timing = trials.habits.timing
-    failure = f"without any fault, the check stops passing after {span(timing.holds_s * 1e9)}"
-    if timing.repeated_write is not None:
-        text = f"{failure}, when the call {timing.repeated_write} is repeated: {timing.expiry}"
-        advice = "find out why the work is repeated; to ignore that, set recovery_s to less"
+    if timing.harmful_write is not None:
+        text = (
+            f"without any fault, the check fails after {span(timing.expired_s * 1e9)}, when the call "
+            f"{timing.harmful_write} is made: {timing.expiry}"
+        )
+        advice = f"if that is intended, set recovery_s to less than {timing.holds_s:.0f} s"
         trials.findings.gaps.append(Reason("unchecked", text, advice))
         return
+    failure = (
+        f"without any fault, the check stops passing after {span(timing.holds_s * 1e9)} to "
+        f"{span(timing.expired_s * 1e9)}"
+    )
     text = f"later damage that no unusual call accompanies; {failure}"
     trials.findings.remarks.append(Remark(Label.UNCHECKED, f"{text} ({timing.expiry})", text))

@@ -261,6 +261,7 @@ class SweepTrials:
         self._deferred.record_pass(trace.schedule, early)
         if trace.schedule != NO_FAULTS and trace.schedule not in findings.passed:
             findings.passed.append(trace.schedule)
+        self.habits.timing.harmless = self.habits.timing.harmless | trace.finished.harmless
         if trace.has_swallowed_assertion:
             findings.swallowed += 1
         if trace.finished.recovered_s > (
