@@ -36,7 +36,7 @@ def place_order(order_id: int):
     charge.delay(order_id)
 
 
-@tasks.task(name="charge", autoretry_for=(Exception,), default_retry_delay=0.5)
+@tasks.task(name="charge", autoretry_for=(Exception,))
 def charge(order_id):
     with Session(engine) as session, session.begin():
         order = session.get(Order, order_id, with_for_update=True)
@@ -49,8 +49,8 @@ def charge(order_id):
 def reconcile():
     """Queue the task again for orders that are overdue, because a queue can lose a task."""
     while True:
-        time.sleep(0.5)
-        overdue = select(Order.id).where(~Order.paid, Order.created < time.time() - 1)
+        time.sleep(60)
+        overdue = select(Order.id).where(~Order.paid, Order.created < time.time() - 300)
         try:
             with Session(engine) as session:
                 for order_id in session.scalars(overdue).all():

@@ -9,9 +9,9 @@ import pytest
 from splitbrain.nemesis.triggers.call_points import AFTER, CallPoint, Name
 from splitbrain.substrates.sandbox.skipping.service import unsupported
 from splitbrain.substrates.tools.procfs import find_program
-from splitbrain.sweeps.attempts.pending import is_unfinished, reaction_in
+from splitbrain.sweeps.attempts.pending import is_unfinished, reactions_in
 from splitbrain.sweeps.calls import Observed
-from splitbrain.sweeps.observing.timing import Reaction, Timing
+from splitbrain.sweeps.observing.timing import Timing
 from tests.sweeps.test_sweeps import require
 
 VERDICTS = {
@@ -93,10 +93,10 @@ def test_a_write_that_is_also_a_routine_counts_as_made_only_after_the_work_has_r
 
 def test_attempts_share_a_look_ahead_only_if_the_programs_have_gone_through_the_same():
     def reaction(*calls):
-        return reaction_in([*calls, TAKE, FINISH], TIMING)
+        return frozenset(reactions_in([*calls, TAKE, FINISH], TIMING))
 
     assert reaction(write("take", "kill", "")) == reaction(write("finish", "kill", ""))
-    assert reaction() == Reaction()
+    assert not reaction()
     others = [
         reaction(),
         reaction(TAKE),

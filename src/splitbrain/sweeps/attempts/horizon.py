@@ -1,8 +1,8 @@
 """Decides for how long a check is repeated, so that the application's timers can fire.
 
 A check that fails is tried again until the *horizon*, which counts from the end of the last fault.
-After the test's last check has passed, the attempt *looks ahead* while work is unfinished, or if no
-earlier attempt has done so after the same ``Reaction``. In both cases, a try follows each burst of
+After the test's last check has passed, the attempt *looks ahead* while work is unfinished, or if it
+has a ``Reaction`` after which no attempt has done so. In both cases, a try follows each burst of
 calls, and the others become rarer as time passes.
 
 The *long recording* always looks ahead, without a fault. A failure counts only if that has shown
@@ -175,13 +175,11 @@ class Horizon:
         is_refused = not any(self._history.acknowledged)
         if is_refused and has_changed_nothing(traffic.calls, self._application.programs):
             return False  # a late first execution would be legitimate
-        reaction = pending.reaction_in(traffic.calls, self._timing)
-        self._reactions.add(reaction)
+        self._reactions |= pending.reactions_in(traffic.calls, self._timing)
         if pending.is_unfinished(traffic.calls, self._timing, traffic.calls_of_long_waits):
             return True
-        if self._request.is_repetition:
-            return reaction != Reaction()
-        return reaction not in self._timing.harmless
+        harmless = set() if self._request.is_repetition else self._timing.harmless
+        return not self._reactions <= harmless
 
     def ends_with_failure(self, wait: PendingCheck, calm_s: float) -> bool:
         """Decide about a try that has failed. The check may then still be accepted."""

@@ -60,20 +60,21 @@ def is_unfinished(
     return bool(undone)
 
 
-def reaction_in(calls: Sequence[Observed], timing: Timing) -> Reaction:
-    """Finished work may also have set a timer, in a value or in memory. Only waiting shows that."""
-    struck = [call for call in calls if call.fault and call.node != CLIENT]
-    stopped = [call for call in struck if call.fault in (*CRASHES, GRACEFUL_STOP)]
-    failures = {
-        (call.name, ERROR_FAULTS[call.fault].name if call.fault in ERROR_FAULTS else "")
-        for call in struck
-        if call not in stopped and not is_confirmed(call)
-    }
+def reactions_in(calls: Sequence[Observed], timing: Timing) -> set[Reaction]:
+    """Each may have set a timer, in a stored value or in memory. Only waiting shows that."""
+    reactions = set[Reaction]()
+    for call in calls:
+        if call.node == CLIENT or not call.fault:
+            continue
+        if call.fault in (*CRASHES, GRACEFUL_STOP):
+            reactions.add(Reaction("restart", call.name.caller))
+        elif not is_confirmed(call):
+            error = ERROR_FAULTS.get(call.fault)
+            reactions.add(Reaction("failure", call.name, error.name if error else ""))
     writes = [call for call in work_in(calls) if call.kind not in timing.routines]
-    executed = Counter(call.name for call in writes if call.has_effect)
-    return Reaction(
-        failures=frozenset(failures),
-        restarted=frozenset(call.name.caller for call in stopped),
-        unusual=frozenset(executed.keys() - timing.names),
-        has_repeated=any(executed[name] > usual for name, usual in timing.work.items()),
-    )
+    for name, count in Counter(call.name for call in writes if call.has_effect).items():
+        if name not in timing.names:
+            reactions.add(Reaction("unusual write", name))
+        elif count > timing.work[name] > 0:
+            reactions.add(Reaction("repetition"))
+    return reactions

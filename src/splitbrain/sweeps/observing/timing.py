@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from splitbrain.nemesis.triggers.call_points import Name
 from splitbrain.sweeps.settings import PATIENCE, PERIOD_S, SweepSettings
@@ -17,19 +17,16 @@ SHORT_HORIZON_S: Final = PATIENCE * PERIOD_S
 
 
 class Reaction(NamedTuple):
-    """What the programs have gone through in an attempt. That decides which of their code has run.
+    """Something that a fault has made a program go through, so that unusual code has run.
 
     Attributes:
-        failures: the calls that have failed for a surviving program, each with its injected error.
-        restarted: the services that were stopped.
-        unusual: the writes that no recording has.
-        has_repeated: whether a usual write was made more often than usual.
+        subject: the call that has failed, the write, or the service that was stopped.
+        error: the injected error of a failure, if it had one.
     """
 
-    failures: frozenset[tuple[Name, str]] = frozenset()
-    restarted: frozenset[str] = frozenset()
-    unusual: frozenset[Name] = frozenset()
-    has_repeated: bool = False
+    kind: Literal["failure", "unusual write", "restart", "repetition"]
+    subject: Name | str = ""
+    error: str = ""
 
 
 @dataclass
@@ -65,7 +62,7 @@ class Timing:
     expiry: str = ""
     expired_s: float = 0.0
     harmful_write: Name | None = None
-    harmless: set[Reaction] = field(default_factory=lambda: {Reaction()})
+    harmless: set[Reaction] = field(default_factory=set)
     look_ahead_s: float = 0.0
 
     def horizon_s(self, settings: SweepSettings) -> float:
