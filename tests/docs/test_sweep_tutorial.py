@@ -24,6 +24,13 @@ def blocks(language, text=PAGE):
     return re.findall(rf"```{language}\n(.*?)```", text, flags=re.DOTALL)
 
 
+def apply(diff, path):
+    old, new = (line[1:] for line in diff.splitlines())
+    text = path.read_text()
+    assert old in text
+    path.write_text(text.replace(old, new))
+
+
 def test_the_documented_code_is_that_of_the_example():
     code = (EXAMPLE / "shop.py").read_text() + (EXAMPLE / "test_shop.py").read_text()
     readme = (ROOT / "README.md").read_text()
@@ -62,20 +69,19 @@ def test_the_double_charge_is_found_and_fixed(tmp_path):
     assert "configfile: pytest.ini" in output
     assert f"{repetition.split(maxsplit=2)[2]}" in output
 
-    bug, fix = (line[1:] for line in blocks("diff")[0].splitlines())
-    (example / "shop.py").write_text((EXAMPLE / "shop.py").read_text().replace(bug, fix))
+    fix, bound, mistake = blocks("diff")
+    apply(fix, example / "shop.py")
     assert "splitbrain: 1 valid" in execute(repetition)
 
+    apply(bound, example / "test_shop.py")
     command, summary = blocks("console")[1].splitlines()
     output = execute(command.removeprefix("$ "))
     assert summary in output
     assert "more faults: --splitbrain-depth calls" in output
     assert re.search(r"your check noticed \d kinds? of deliberate damage", output)
 
-    check, mistake = (line[1:] for line in blocks("diff")[1].splitlines())
     shutil.copy(EXAMPLE / "shop.py", example)
-    test = (EXAMPLE / "test_shop.py").read_text()
-    (example / "test_shop.py").write_text(test.replace(check, mistake))
+    apply(mistake, example / "test_shop.py")
     command, *objections = blocks("console")[2].splitlines()
     output = execute(command.removeprefix("$ "))
     assert [line for line in objections if line not in output] == []
