@@ -52,6 +52,9 @@ while True:
     if queue.llen("jobs") and queue.set("lease", token, nx=True, ex=300):
         if "slow" in traits:
             time.sleep(120)
+        while "endless" in traits:
+            time.sleep(600)
+            queue.incr("steps")
         finish(token)
         if "expires" in traits or "expires-soon" in traits:
             queue.expire("total", 600 if "expires" in traits else 60)

@@ -55,6 +55,16 @@ def test_slow_job(sweep):
     add_once(sweep)
 
 
+@pytest.mark.sweep(stack("endless"))
+def test_endless_job(sweep):
+    add_once(sweep)
+
+
+@pytest.mark.sweep(stack("slow", env=UNTRACED))
+def test_slow_job_without_skipping(sweep):
+    add_once(sweep)
+
+
 @pytest.mark.sweep(stack("expires"))
 def test_expiring_result(sweep):
     add_once(sweep)

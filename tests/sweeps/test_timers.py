@@ -20,6 +20,8 @@ VERDICTS = {
     "missed_bound": "failure INVALID: added_once failed after a kill",
     "kept_bound": "VALID: .*no timer fires later than 6 min 40 s",
     "slow_job": "VALID: .*recovered after 7 min",
+    "endless_job": "failure UNKNOWN: .*without any fault, but the application was still working",
+    "slow_job_without_skipping": "failure UNKNOWN: .*over 20 s could not be awaited",
     "expiring_result": "VALID: .*without any fault, the check stops passing after",
     "result_that_expires_before_a_recovery": "failure UNKNOWN: .*known to pass for only",
     "repetition_without_a_fault": "failure UNKNOWN: .*INCRBY total is made",

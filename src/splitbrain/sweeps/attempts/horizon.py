@@ -34,6 +34,7 @@ _GROWTH: Final = 0.5
 """The pause between two tries is this share of the time since the fault."""
 _TOLERANCE_S: Final = 3.0
 """Load may delay a recovery by this much beyond the user's bound, except in a confirmation."""
+_SET_BOUND: Final = "set recovery_s (--recovery-s) to the longest time that the work may take"
 
 
 @dataclass
@@ -105,9 +106,13 @@ class Horizon:
 
     @property
     def length_s(self) -> float:
-        if self._waits.obstacle and self._settings.recovery_s is None:
+        """By default, it is added to the time that the work takes without a fault."""
+        length_s = self._request.look_ahead_s or self._timing.horizon_s(self._settings)
+        if self._settings.recovery_s is not None:
+            return length_s
+        if self._waits.obstacle or length_s <= SHORT_HORIZON_S:
             return SHORT_HORIZON_S
-        return self._request.look_ahead_s or self._timing.horizon_s(self._settings)
+        return length_s + self._traffic.habits.work_s
 
     @property
     def patience_s(self) -> float:
@@ -220,31 +225,50 @@ class Horizon:
         return True
 
     def note_failure(self) -> None:
-        """Record in the history why a failure after a fault does not count, if it does not."""
-        traffic, timing = self._traffic, self._timing
-        if self._request.schedule.control or not (self._faults.struck and self._has_background):
+        """Record in the history why a failure does not count, if it does not."""
+        if self._request.schedule.control or not self._has_background:
             return
-        settled_s = traffic.active_s + self._settings.quiet_s - traffic.armed_s
+        doubt = (
+            self._doubt_after_fault() if self._faults.struck else self._doubt_without_fault()
+        )
+        if doubt:
+            text, advice = doubt
+            self._history.record_nemesis(TOO_EARLY, {"text": text, "advice": advice})
+
+    def _doubt_without_fault(self) -> tuple[str, str] | None:
+        """The sweep repeats a failure in real time with skipping, if that is possible."""
+        if self._settings.recovery_s is not None or self._request.schedule.order:
+            return None
+        if obstacle := self._waits.obstacle or self._application.clock.obstacle:
+            text = (
+                f"work that takes over {SHORT_HORIZON_S:g} s could not be awaited ({obstacle})"
+            )
+            return text, _SET_BOUND
+        is_working = self._traffic.active_s > time.monotonic() - self.length_s / 2
+        if self._timing.is_skipping and is_working:
+            text = f"the application was still working after {span(self.length_s / 2 * 1e9)}"
+            return text, _SET_BOUND
+        return None
+
+    def _doubt_after_fault(self) -> tuple[str, str] | None:
+        traffic, timing = self._traffic, self._timing
         is_short = self._settings.recovery_s is None and self.length_s <= SHORT_HORIZON_S
         if is_short and (missing := pending.missing_work(traffic.calls, timing)):
-            reason = self._waits.obstacle or timing.obstacle
+            obstacle = self._waits.obstacle or timing.obstacle
             text = (
                 f"{missing[0]} was still missing after {SHORT_HORIZON_S:g} s, and a later recovery "
-                f"could not be awaited by skipping idle time ({reason})"
+                f"could not be awaited by skipping idle time ({obstacle})"
             )
-            advice = (
-                "set recovery_s (--recovery-s) to the longest time that a recovery may take"
-            )
-        elif settled_s > timing.holds_s:
-            text = (
-                f"the application was still working after {span(settled_s * 1e9)}, but even without "
-                f"a fault the check is known to pass for only {span(timing.holds_s * 1e9)}"
-            )
-            advice = "check data that does not expire, or bound the recovery with recovery_s"
-            self.unproven_s = 0.0 if timing.expiry else settled_s
-        else:
-            return
-        self._history.record_nemesis(TOO_EARLY, {"text": text, "advice": advice})
+            return text, _SET_BOUND
+        settled_s = traffic.active_s + self._settings.quiet_s - traffic.armed_s
+        if settled_s <= timing.holds_s:
+            return None
+        self.unproven_s = 0.0 if timing.expiry else settled_s
+        text = (
+            f"the application was still working after {span(settled_s * 1e9)}, but even without "
+            f"a fault the check is known to pass for only {span(timing.holds_s * 1e9)}"
+        )
+        return text, "check data that does not expire, or bound the recovery with recovery_s"
 
     # --- the long recording -----------------------------------------------------------------------
 

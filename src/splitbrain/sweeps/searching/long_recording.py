@@ -100,5 +100,5 @@ def _report_expiry(trials: SweepTrials) -> None:
         f"without any fault, the check stops passing after {span(timing.holds_s * 1e9)} to "
         f"{span(timing.expired_s * 1e9)}"
     )
-    text = f"later damage that no unusual call accompanies; {failure}"
+    text = f"very late damage, because {failure}"
     trials.findings.remarks.append(Remark(Label.UNCHECKED, f"{text} ({timing.expiry})", text))

@@ -55,7 +55,9 @@ def reason_remarks(
         DRY_RUN: f"to run the sweep, remove {flags.dry_run}",
     }
     if findings.timing.look_ahead_s:
-        usual_advice["budget"] += "; to wait less for timers, set a short recovery_s"
+        usual_advice["budget"] += (
+            "; to wait less, set recovery_s to the longest acceptable recovery"
+        )
     shown = reasons[: 1 + _FURTHER_MAX]
     advice = (reason.advice or usual_advice.get(reason.name, "") for reason in shown)
     yield from (Remark(Label.NEXT, text) for text in dict.fromkeys(advice) if text)
