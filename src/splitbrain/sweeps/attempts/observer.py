@@ -69,9 +69,8 @@ class StateObserver:
         if self._is_enabled:
             # Equal attempts show which numbers are times, but only if the clock has advanced.
             ended_s = self._traffic.habits.first_ended_s.get(self._schedule, 0.0)
-            await asyncio.sleep(
-                min(1.0, ended_s + 1 - time.monotonic())
-            )  # a copy has its own clock
+            left_s = ended_s + 1 - time.monotonic()
+            await asyncio.sleep(min(1.0, left_s))  # a copy has its own clock
             self._beginning = await self._read()
 
     async def end_idle_period(self) -> None:

@@ -67,7 +67,7 @@ def record_long(trials: SweepTrials, least_s: float = 0.0) -> Attempts[bool]:
         if again.result != "passed":
             findings.obstacle = Reason(
                 TEST_ERROR,
-                f"on the clock that skips idle time, and without a fault, {again.finished.record.text}",
+                f"with skipping of idle time, but without a fault, {again.finished.record.text}",
                 f"if the test is not flaky, set {SWITCH}=0 to sweep without tracers",
             )
             return False
