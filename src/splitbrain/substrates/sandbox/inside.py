@@ -140,7 +140,7 @@ class Sandbox(Unconfined):
         return str(request(self._description, "clock_obstacle"))
 
     def start_clock(self, proxy: int, connection: socket.socket) -> str:
-        """Put this process and the proxy on the clock. Return why that has failed, or "".
+        """Make this process and the proxy share the clock. Return why that has failed, or "".
 
         Args:
             connection: the supervisor's end of the connection for the messages ``SKIP``.

@@ -168,7 +168,7 @@ class ClockUsage(NamedTuple):
     """The totals of the skipping clock.
 
     Attributes:
-        cpu_s: the CPU time of the supervisor and of the live processes on the clock.
+        cpu_s: the CPU time of the supervisor and of the live processes that share the clock.
         cause: what has most delayed the skipping since the previous report.
     """
 

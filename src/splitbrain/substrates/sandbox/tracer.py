@@ -89,7 +89,7 @@ class ClockMember(Protocol):
     def patch(
         self, threads: list[int], wait: Callable[[int], int], *, adds_filter: bool
     ) -> None:
-        """Put a process on the clock. ``wait`` returns the status of a thread's next stop."""
+        """Make a process use the shared clock. ``wait`` returns the status of a thread's next stop."""
 
 
 def _ptrace(request: int, thread: int, address: int = 0, data: int = 0) -> int:
@@ -116,7 +116,7 @@ class Tracer:
         self._is_behind = False
         self._backlog = deque[tuple[int, int]]()
         self._unpatched: set[int] = set()
-        """The processes on the clock that have just executed a program."""
+        """The processes that share the clock and have just executed a program."""
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD])
         mask = struct.pack("Q120x", 1 << (signal.SIGCHLD - 1))
         self._signals = seccomp.call("signalfd", -1, mask, os.O_CLOEXEC | os.O_NONBLOCK)
@@ -146,7 +146,7 @@ class Tracer:
             self._selector.register(holder, selectors.EVENT_READ, release)
 
     def join(self, pid: int, clock: ClockMember) -> None:
-        """Put a running process on the clock, with its future descendants.
+        """Make a running process and its future descendants use the shared clock.
 
         Raises:
             OSError: ptrace is forbidden, or the process has another tracer.

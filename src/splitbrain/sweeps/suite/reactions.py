@@ -175,7 +175,7 @@ class Reactions:
         return self._trace_test
 
     def _note_beginning(self, frame: FrameType) -> None:
-        """A cleanup cannot swallow the error, although that is the context of its own exceptions."""
+        """Code that runs while the error propagates, such as a cleanup, does not swallow it."""
         handled = sys.exception()
         if handled is not None and self._stems_from_fault(handled):
             self._cleanups.add(id(frame))

@@ -133,7 +133,7 @@ class Clock:
             process.page = None
 
     def patch(self, tids: list[int], seccomp_filter: bytes, wait: patch.Wait) -> None:
-        """Put a process on the clock. All of its threads must be in an event stop."""
+        """Make a process use the shared clock. All of its threads must be in an event stop."""
         thread = self._threads.by_id.get(tids[0])
         if thread is None:
             return
@@ -154,7 +154,7 @@ class Clock:
         return stub.encode_offsets(self._wall_offset_ns, self._offset_ns)
 
     def on_socket(self, tid: int, descriptor: int, outside: str) -> None:
-        """A thread connects or listens. ``outside`` names a peer that is not on the clock."""
+        """A thread connects or listens. ``outside`` names a peer that does not share the clock."""
         thread = self._threads.by_id.get(tid)
         if thread is not None and thread.member.role != "test":
             self._connections.add(thread, descriptor, outside)

@@ -103,7 +103,7 @@ class Skipping:
             self._clock.on_socket(call.thread, call.arguments[0] & 0xFFFFFFFF, foreign_peer)
 
     def start(self, test: int, proxy: int, descriptor: int) -> str:
-        """Put two running processes on the clock, and accept skips. Return any obstacle."""
+        """Make two running processes use the shared clock, and accept skips. Return any obstacle."""
         connection = socket.socket(fileno=descriptor)
         members = {proxy: Member("the proxy", "server"), test: Member("the test", "test")}
         for pid, member in members.items():

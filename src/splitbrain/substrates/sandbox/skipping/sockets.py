@@ -2,7 +2,7 @@
 
 Between processes on one machine, the kernel delivers bytes before their sender's call returns. It
 uses its own timers only for Nagle's algorithm, which is turned off here, and to repeat a handshake
-that a full backlog has dropped. A peer that is not on the clock works in real time.
+that a full backlog has dropped. A peer that does not share the clock works in real time.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _CONNECTIONS_MAX: Final = 4096
 
 
 class _Connection(NamedTuple):
-    """``outside`` is the address of a peer that is not on the clock, or ""."""
+    """``outside`` is the address of a peer that does not share the clock, or ""."""
 
     inode: int
     owner: str

@@ -1,4 +1,4 @@
-"""The threads on the clock, and the decision whether all of them are blocked."""
+"""The threads that share the clock, and the decision whether all of them are blocked."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Member(NamedTuple):
 
 
 class Process:
-    """A process on the clock.
+    """A process that shares the clock.
 
     Attributes:
         page: controls its clocks. It shares that with its parent until it executes a program.
@@ -86,7 +86,7 @@ class Thread:
 
 
 class Threads:
-    """All threads on the clock.
+    """All threads that share the clock.
 
     Attributes:
         activity: how often each thread has been found running, or has been woken.
