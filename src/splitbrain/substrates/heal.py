@@ -149,12 +149,13 @@ def heal(state: str | None = None, *, only: str | None = None, own: bool = False
             report.alive.append(link.label)
             continue
         with _locked(path):
-            if not path.exists() or _heal_run(link, report):
+            is_healed = not path.exists() or _heal_run(link, report)
+            if not own:  # the run was killed before it could do this
+                run = Path(link.journal).parent
+                mask_files(run.parent if run.name == "cluster" else run)
+            if is_healed:
                 path.unlink(missing_ok=True)
                 report.healed.append(link.label)
-        if not own:  # the run was killed before it could do this
-            run = Path(link.journal).parent
-            mask_files(run.parent if run.name == "cluster" else run)
     return report.build()
 
 
