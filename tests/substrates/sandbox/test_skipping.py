@@ -1,14 +1,17 @@
 """The skipping clock ends every wait at its deadline, and never passes work that is in progress."""
 
+import os
 import platform
 import shutil
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
 
 from splitbrain.substrates.sandbox.skipping.service import unsupported
+from splitbrain.substrates.sandbox.skipping.threads import Member, Threads
 from tests.substrates.sandbox.machines import run
 
 pytestmark = [
@@ -76,6 +79,30 @@ print("no timeout")
 @pytest.mark.parametrize("program", [EXCHANGES, FULL_BACKLOG], ids=["bytes", "handshake"])
 def test_no_time_is_skipped_while_the_kernel_delivers(program, tmp_path):
     assert output_of(program, tmp_path) == "no timeout"
+
+
+SPINS_BETWEEN_TWO_BYTES = """
+import os, select
+while os.read(0, 1):
+    while not select.select([0], [], [], 0)[0]:
+        pass
+    os.read(0, 1)
+"""
+
+
+def test_a_thread_is_not_blocked_while_another_cpu_is_waking_it():
+    threads = Threads()
+    command = [sys.executable, "-Sc", SPINS_BETWEEN_TWO_BYTES]
+    with subprocess.Popen(command, stdin=subprocess.PIPE) as program:
+        threads.add(program.pid, Member("web", "program"))
+        for _ in range(100):
+            time.sleep(0.002)  # its CPU goes to sleep
+            while not threads.are_blocked():
+                time.sleep(0.001)
+            os.write(program.stdin.fileno(), b"a")
+            assert not threads.are_blocked()
+            os.write(program.stdin.fileno(), b"b")
+        threads.forget(program.pid)
 
 
 SLOW_SERVER = """

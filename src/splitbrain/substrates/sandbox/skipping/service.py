@@ -82,7 +82,7 @@ class Skipping:
     def clock(self) -> Clock:
         if self._clock is None:
             self._clock = Clock(lambda: self._tracer.has_events)
-            _, most = resource.getrlimit(resource.RLIMIT_NOFILE)  # it needs one for each thread
+            _, most = resource.getrlimit(resource.RLIMIT_NOFILE)  # it needs two for each thread
             resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
             seccomp.call("prctl", _PR_SET_TIMERSLACK, _TIMER_SLACK_NS, 0, 0, 0)
         return self._clock

@@ -10,11 +10,9 @@ from typing import Final, NamedTuple
 
 from splitbrain.substrates.clocks.stub import Page
 from splitbrain.substrates.sandbox.resumption import status_of
-from splitbrain.substrates.sandbox.skipping.calls import RESTART_SYSCALL, WAITS, Role
+from splitbrain.substrates.sandbox.skipping.calls import Role
 from splitbrain.substrates.tools.cgroups import is_frozen
 
-_WITHOUT_DISK: Final = frozenset({*WAITS, RESTART_SYSCALL, 34, 43, 45, 47, 61, 130, 247, 288})
-"""A thread that is blocked in one of these calls is not waiting for a disk."""
 _LINE_BYTES: Final = 256
 
 
@@ -64,25 +62,25 @@ class Thread:
         self.process = process
         self.member = member
         self.line = b""
-        self._directory = f"/proc/{process.pid}/task/{tid}"
-        self._file = os.open(f"{self._directory}/syscall", os.O_RDONLY)
+        directory = f"/proc/{process.pid}/task/{tid}"
+        with contextlib.ExitStack() as files:
+            self._call = files.enter_context(open(f"{directory}/syscall", "rb", 0)).fileno()
+            self._status = files.enter_context(open(f"{directory}/stat", "rb", 0)).fileno()
+            self.close = files.pop_all().close
 
     def read_call(self) -> bytes:
         """Return the number and the arguments of its current call, or ``running``."""
-        return os.pread(self._file, _LINE_BYTES, 0)
+        return os.pread(self._call, _LINE_BYTES, 0)
 
-    def is_waiting_for_disk(self) -> bool:
-        with open(f"{self._directory}/stat", "rb", buffering=0) as file:
-            _, _, after_name = file.read(_LINE_BYTES).rpartition(b") ")
-        return after_name.startswith(b"D") and not is_frozen(self.process.pid)
+    def read_state(self) -> bytes:
+        """Only this shows a thread that has been woken, but that its CPU has not queued yet."""
+        _, _, after_name = os.pread(self._status, _LINE_BYTES, 0).rpartition(b") ")
+        return after_name[:1]
 
     def describe(self) -> str:
         with contextlib.suppress(OSError):
             return f"the thread {status_of(self.tid)['Name']} of {self.member.name}"
         return self.member.name
-
-    def close(self) -> None:
-        os.close(self._file)
 
 
 class Threads:
@@ -142,14 +140,12 @@ class Threads:
             PermissionError: a thread may not be inspected.
         """
         try:
-            if self.suspect and self.suspect.read_call().startswith(b"r"):
+            if self.suspect and self.suspect.read_state() == b"R":
                 self.activity[self.suspect] += 1
                 return False
             before_ns = self.cpu_ns()
             for thread in self.by_id.values():
-                line, process = thread.read_call(), thread.process
-                is_unchanged = line == thread.line and process.cpu_ns == process.examined_ns
-                if not (is_unchanged or self._is_blocked(thread, line)):
+                if not self._is_blocked(thread):
                     self.suspect = thread
                     self.activity[thread] += 1
                     return False
@@ -159,11 +155,15 @@ class Threads:
             process.examined_ns = process.cpu_ns
         return self.cpu_ns() == before_ns
 
-    def _is_blocked(self, thread: Thread, line: bytes) -> bool:
-        number, _, _ = line.partition(b" ")
-        if number.startswith(b"r"):
+    def _is_blocked(self, thread: Thread) -> bool:
+        state, process = thread.read_state(), thread.process
+        if state == b"R":
             return False
-        if int(number) not in _WITHOUT_DISK and thread.is_waiting_for_disk():
+        line = thread.read_call()
+        if line == thread.line and process.cpu_ns == process.examined_ns:
+            return True
+        is_waiting_for_disk = state == b"D" and not is_frozen(process.pid)
+        if is_waiting_for_disk or line.startswith(b"r"):
             return False
         thread.line = line
         self.stirred.add(thread)
