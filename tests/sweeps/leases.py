@@ -1,6 +1,7 @@
 """A user's sweeps of ``leaseholder.py``. ``test_timers.py`` runs them, and checks each verdict."""
 
 import contextlib
+import time
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ pytestmark = pytest.mark.sweep(
     depth="writes", faults=["kill"], exclude="client->queue", controls=False, startup=False
 )
 ONLY_THE_TOTAL = ["client->queue", "SET lease", "LPOP jobs"]
+BEGAN_S = time.time()
 UNTRACED = {"SPLITBRAIN_RECORD_CONNECTIONS": "0"}
 
 
@@ -47,6 +49,12 @@ def test_missed_bound(sweep):
 
 @pytest.mark.sweep(stack(), recovery_s=400)
 def test_kept_bound(sweep):
+    add_once(sweep)
+
+
+@pytest.mark.sweep(stack(), exclude=["client->queue", "SET lease"])
+def test_each_attempt_begins_at_the_real_time(sweep):
+    assert time.time() < BEGAN_S + 1800
     add_once(sweep)
 
 

@@ -19,6 +19,7 @@ VERDICTS = {
     "slow_recovery": "VALID: .*at the slowest, it recovered after 5 min",
     "missed_bound": "failure INVALID: added_once failed after a kill",
     "kept_bound": "VALID: .*no timer fires later than 6 min 40 s",
+    "each_attempt_begins_at_the_real_time": "VALID: ",
     "slow_job": "VALID: .*recovered after 7 min",
     "endless_job": "failure UNKNOWN: .*without any fault, but the application was still working",
     "slow_job_without_skipping": "failure UNKNOWN: .*over 20 s could not be awaited",
