@@ -328,7 +328,7 @@ class Clock:
     def _is_idle(self) -> bool:
         threads = self._threads
         try:
-            if not threads.are_blocked():
+            if self._has_events() or not threads.are_blocked():  # the scan costs far more
                 return False
             while threads.stirred:
                 self._review(threads.stirred.pop())
