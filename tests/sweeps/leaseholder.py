@@ -18,8 +18,19 @@ if redis.call('get', 'lease') == ARGV[1] then
     redis.call('lpop', 'jobs')
 end
 """
+REAPER = """
+if redis.call('exists', 'total') == 1 and redis.call('exists', 'lease') == 0 then
+    redis.call('set', 'total', 0)
+end
+"""
 traits = sys.argv[1:]
 queue = redis.from_url(os.environ["QUEUE"], retry=Retry(NoBackoff(), 0))
+
+
+def take_lease(token):
+    if "scripts" in traits:
+        return queue.eval("return redis.call('set', 'lease', 1, 'nx', 'ex', 300)", 0)
+    return queue.set("lease", token, nx=True, ex=300)
 
 
 def finish(token):
@@ -28,6 +39,10 @@ def finish(token):
         queue.lpop("jobs")
     elif "unfenced" in traits:
         queue.pipeline().incr("total").lpop("jobs").execute()
+    elif "scripts" in traits:
+        queue.eval("redis.call('lpop', 'jobs') return redis.call('incr', 'total')", 0)
+    elif "drops" in traits:
+        queue.lpop("jobs")
     elif "gives-up" in traits and queue.incr("deliveries") > 2:
         queue.lpop("jobs")
     elif "forgets-timer" in traits:
@@ -49,7 +64,7 @@ if "spins" in traits:
     threading.Thread(target=spin, daemon=True).start()
 while True:
     token = f"{os.getpid()}-{time.time_ns()}"
-    if queue.llen("jobs") and queue.set("lease", token, nx=True, ex=300):
+    if queue.llen("jobs") and take_lease(token):
         if "slow" in traits:
             time.sleep(120)
         while "endless" in traits:
@@ -64,4 +79,6 @@ while True:
         if "undoes" in traits:
             time.sleep(900)
             queue.decr("total")
-    time.sleep(1)
+    if "reaps" in traits:
+        queue.eval(REAPER, 0)
+    time.sleep(60 if "polls-slowly" in traits else 1)

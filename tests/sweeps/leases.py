@@ -93,6 +93,16 @@ def test_damage_without_a_fault(sweep):
     add_once(sweep)
 
 
+@pytest.mark.sweep(stack("two-steps", "reaps"), exclude=ONLY_THE_TOTAL)
+def test_damage_by_a_poll(sweep):
+    add_once(sweep)
+
+
+@pytest.mark.sweep(stack("drops", "polls-slowly"))
+def test_loss_between_slow_polls(sweep):
+    add_once(sweep)
+
+
 @pytest.mark.sweep(stack("forgets-timer"), exclude=ONLY_THE_TOTAL, faults=["dropped-request"])
 def test_timer_after_a_retry(sweep):
     add_once(sweep)
@@ -125,6 +135,11 @@ def test_fenced_write(sweep):
 
 @pytest.mark.sweep(stack("unfenced", nodes=2), faults=["pause"])
 def test_unfenced_write(sweep):
+    add_once(sweep)
+
+
+@pytest.mark.sweep(stack("scripts", nodes=2), faults=["pause"])
+def test_unfenced_second_script(sweep):
     add_once(sweep)
 
 

@@ -27,6 +27,8 @@ VERDICTS = {
     "result_that_expires_before_a_recovery": "failure UNKNOWN: .*known to pass for only",
     "repetition_without_a_fault": "failure UNKNOWN: .*INCRBY total is made",
     "damage_without_a_fault": "failure UNKNOWN: .*after 15 min.*DECRBY total is made",
+    "damage_by_a_poll": "failure UNKNOWN: .*the application keeps changing queue:total",
+    "loss_between_slow_polls": "failure INVALID: added_once failed without any fault",
     "timer_after_a_retry": "failure INVALID: .*worked again, after 10 min",
     "late_write": "VALID: .*1 write long after the test, such as worker->queue INCRBY reports",
     "busy_thread": "failure UNKNOWN: .*still missing after 20 s.* of worker is hardly ever idle",
@@ -34,6 +36,7 @@ VERDICTS = {
     "no_skipping_with_a_bound": "failure INVALID: added_once failed after a kill",
     "fenced_write": "VALID: .*pauses",
     "unfenced_write": "failure INVALID: .*held for 5 min.* until worker-. had made the same call",
+    "unfenced_second_script": "failure INVALID: .*held for 5 min",
     "job_that_kills_twice": "failure INVALID: added_once failed after .*kills",
 }
 

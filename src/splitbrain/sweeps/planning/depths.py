@@ -60,14 +60,9 @@ def depths_of(
         shallow += [step for step in steps if step.fault == "rejected-request"]
         if not call.is_idle:
             shallow += [step for step in steps if step.fault == GRACEFUL_STOP]
-    if (
-        call.is_background
-        and call.has_effect
-        and not call.is_poll
-        and call.point.occurrence == 1
-    ):
-        shallow += [step for step in steps if step.fault == long_stall]
     if call.point.occurrence <= EARLY_OCCURRENCES:
+        if call.is_background and call.has_effect and not call.is_poll:
+            shallow += [step for step in steps if step.fault == long_stall]
         shallow += [step for step in steps if step.fault in _AT_EARLY_CALLS]
     if call.protocol == "amqp" and call.name.signature.startswith("deliver "):
         shallow += [step for step in steps if step.fault == SERVER_RESTART]  # is it persistent?

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from splitbrain.checkers.runs.attempts import TEST_ERROR
-from splitbrain.results.text import span
+from splitbrain.results.text import and_list, span
 from splitbrain.results.verdict_layout import Label
 from splitbrain.substrates.sandbox.attach import SWITCH
 from splitbrain.sweeps.applications.clock import real_time_s
@@ -81,21 +81,39 @@ def record_long(trials: SweepTrials, least_s: float = 0.0) -> Attempts[bool]:
     timing.look_ahead_s = 0.0 if timing.obstacle else real_time_s() - began_s
     if timing.obstacle and not timing.expiry:
         timing.holds_s = math.inf
-    if timing.expiry:
-        _report_expiry(trials)
+    if not timing.expiry:
+        return True
+    if cause := _cause_of_late_failure(trials, trace):
+        findings.obstacle = Reason(
+            "unchecked",
+            f"without any fault, the check fails after {span(timing.expired_s * 1e9)}, {cause}: "
+            f"{timing.expiry}",
+            f"if that is intended, set recovery_s to less than {timing.holds_s:.0f} s",
+        )
+        return False
+    _report_expiry(trials)
     return True
+
+
+def _cause_of_late_failure(trials: SweepTrials, trace: AttemptTrace) -> str:
+    """Return "" if only the time has passed.
+
+    A script that does damage may look like a poll, so the data is also examined. Keys that expire
+    are not part of it.
+    """
+    if write := trials.habits.timing.harmful_write:
+        return f"when the call {write} is made"
+    if trace.outcome is None or trace.outcome.drift is None:
+        return ""
+    heartbeats = {name for each in trials.outcomes if each.idle for name in each.idle.tables}
+    changed_again = trace.outcome.drift.tables.keys() & trace.outcome.change.tables.keys()
+    if tables := sorted(map(str, changed_again - heartbeats)):
+        return f"and the application keeps changing {and_list(tables)}"
+    return ""
 
 
 def _report_expiry(trials: SweepTrials) -> None:
     timing = trials.habits.timing
-    if timing.harmful_write is not None:
-        text = (
-            f"without any fault, the check fails after {span(timing.expired_s * 1e9)}, when the call "
-            f"{timing.harmful_write} is made: {timing.expiry}"
-        )
-        advice = f"if that is intended, set recovery_s to less than {timing.holds_s:.0f} s"
-        trials.findings.gaps.append(Reason("unchecked", text, advice))
-        return
     failure = (
         f"without any fault, the check stops passing after {span(timing.holds_s * 1e9)} to "
         f"{span(timing.expired_s * 1e9)}"

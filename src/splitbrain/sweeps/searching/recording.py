@@ -44,6 +44,8 @@ from splitbrain.sweeps.searching.trials import Attempts, SweepTrials
 
 _IDLE_S: Final = 2.2
 """How long the first attempt watches the application before the test."""
+_LONG_IDLE_S: Final = 1000.0
+"""How long it is watched if its work is slow, so that slow polls do not count as such work."""
 _MARGIN_S: Final = 0.5
 
 
@@ -99,7 +101,14 @@ class HabitRecorder:
             else:
                 trials.outcomes.clear()
                 begin_skipping(trials)
+        if trials.habits.timing.is_skipping:
+            yield from self._learn_slow_polls()
         return (yield from self._watch(self._record_all()))
+
+    def _learn_slow_polls(self) -> Attempts[None]:
+        """The result is ignored, because the long wait before the test may make it fail."""
+        yield from self._trials.make(NextAttempt(NO_FAULTS, "recording", Study(_LONG_IDLE_S)))
+        self._trials.longest_s = 0.0
 
     def _watch(self, attempts: Attempts[bool]) -> Attempts[bool]:
         """Pass attempts through, and end them if they refute a passive service."""
