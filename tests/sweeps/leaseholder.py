@@ -18,6 +18,11 @@ if redis.call('get', 'lease') == ARGV[1] then
     redis.call('lpop', 'jobs')
 end
 """
+TAKE = """
+if redis.call('llen', 'jobs') > 0 then
+    return redis.call('set', 'lease', 1, 'nx', 'ex', 300)
+end
+"""
 REAPER = """
 if redis.call('exists', 'total') == 1 and redis.call('exists', 'lease') == 0 then
     redis.call('set', 'total', 0)
@@ -27,22 +32,22 @@ traits = sys.argv[1:]
 queue = redis.from_url(os.environ["QUEUE"], retry=Retry(NoBackoff(), 0))
 
 
-def take_lease(token):
+def take_job(token):
     if "scripts" in traits:
-        return queue.eval("return redis.call('set', 'lease', 1, 'nx', 'ex', 300)", 0)
-    return queue.set("lease", token, nx=True, ex=300)
+        return queue.eval(TAKE, 0)
+    return queue.llen("jobs") and queue.set("lease", token, nx=True, ex=300)
 
 
 def finish(token):
-    if "two-steps" in traits:
+    if "drops" in traits:
+        queue.lpop("jobs")
+    elif "two-steps" in traits:
         queue.incr("total")
         queue.lpop("jobs")
     elif "unfenced" in traits:
         queue.pipeline().incr("total").lpop("jobs").execute()
     elif "scripts" in traits:
         queue.eval("redis.call('lpop', 'jobs') return redis.call('incr', 'total')", 0)
-    elif "drops" in traits:
-        queue.lpop("jobs")
     elif "gives-up" in traits and queue.incr("deliveries") > 2:
         queue.lpop("jobs")
     elif "forgets-timer" in traits:
@@ -64,9 +69,11 @@ if "spins" in traits:
     threading.Thread(target=spin, daemon=True).start()
 while True:
     token = f"{os.getpid()}-{time.time_ns()}"
-    if queue.llen("jobs") and take_lease(token):
+    if take_job(token):
         if "slow" in traits:
             time.sleep(120)
+        if "scripts" in traits:
+            time.sleep(5)
         while "endless" in traits:
             time.sleep(600)
             queue.incr("steps")

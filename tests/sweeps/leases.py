@@ -13,7 +13,7 @@ pytestmark = pytest.mark.sweep(
     depth="writes", faults=["kill"], exclude="client->queue", controls=False, startup=False
 )
 ONLY_THE_TOTAL = ["client->queue", "SET lease", "LPOP jobs"]
-BEGAN_S = time.time()
+BEGAN_S = time.time()  # noqa: TID251
 UNTRACED = {"SPLITBRAIN_RECORD_CONNECTIONS": "0"}
 
 
@@ -54,7 +54,7 @@ def test_kept_bound(sweep):
 
 @pytest.mark.sweep(stack(), exclude=["client->queue", "SET lease"])
 def test_each_attempt_begins_at_the_real_time(sweep):
-    assert time.time() < BEGAN_S + 1800
+    assert time.time() < BEGAN_S + 1800  # noqa: TID251
     add_once(sweep)
 
 
@@ -138,7 +138,7 @@ def test_unfenced_write(sweep):
     add_once(sweep)
 
 
-@pytest.mark.sweep(stack("scripts", nodes=2), faults=["pause"])
+@pytest.mark.sweep(stack("scripts", nodes=2), faults=["kill", "pause"])
 def test_unfenced_second_script(sweep):
     add_once(sweep)
 

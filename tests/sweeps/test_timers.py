@@ -36,7 +36,7 @@ VERDICTS = {
     "no_skipping_with_a_bound": "failure INVALID: added_once failed after a kill",
     "fenced_write": "VALID: .*pauses",
     "unfenced_write": "failure INVALID: .*held for 5 min.* until worker-. had made the same call",
-    "unfenced_second_script": "failure INVALID: .*held for 5 min",
+    "unfenced_second_script": "failure INVALID: added_once failed after a pause",
     "job_that_kills_twice": "failure INVALID: added_once failed after .*kills",
 }
 

@@ -80,9 +80,12 @@ class Quiet:
         settings = self._settings
         if not self._active_programs:
             return 0.0
+        quiet_s = settings.quiet_s
+        if self._faults.struck and self._waits.can_skip:  # a slow job may be running again
+            quiet_s += self._habits.work_s
         if self._faults.struck and self._traffic.has_unfinished_work():  # a timer may retry it
-            return max(settings.quiet_s, settings.period_s)
-        return settings.quiet_s
+            return max(quiet_s, settings.period_s)
+        return quiet_s
 
     def is_disturbed(self) -> bool:
         """Whether a fault is active or a program is recovering. This restarts exited programs."""

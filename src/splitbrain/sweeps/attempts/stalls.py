@@ -81,7 +81,7 @@ class Stalls:
             if call is held:
                 break
             has_ended = bool(call.outcome) or not call.has_reply
-            if call.name == held.name and has_ended and not call.is_idle:
+            if call.fingerprint == held.fingerprint and has_ended and not call.is_idle:
                 return call
         return None
 

@@ -88,7 +88,7 @@ def record_long(trials: SweepTrials, least_s: float = 0.0) -> Attempts[bool]:
             "unchecked",
             f"without any fault, the check fails after {span(timing.expired_s * 1e9)}, {cause}: "
             f"{timing.expiry}",
-            f"if that is intended, set recovery_s to less than {timing.holds_s:.0f} s",
+            f"fix that bug, or if it is intended, set recovery_s below {timing.holds_s:.0f} s",
         )
         return False
     _report_expiry(trials)
