@@ -39,6 +39,8 @@ CONNECT: Final = "connect"
 """The signature with which a new connection is held. It is like a request that has no reply."""
 UNCONFIRMED_HOLD_S: Final = 5.0
 """How long a call is held if the proxy's client does not respond to its report."""
+CONFIRMED_HOLD_S: Final = 20.0
+"""The same after each confirmation, because the held caller may then block the client's process."""
 
 
 class Flow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

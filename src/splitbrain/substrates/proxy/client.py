@@ -14,6 +14,7 @@ from splitbrain.contracts.testbed import RunInfo
 from splitbrain.env.tasks import end_tasks, start_task
 from splitbrain.errors import HarnessError, HostError
 from splitbrain.substrates.proxy import (
+    CONFIRMED_HOLD_S,
     UNCONFIRMED_HOLD_S,
     Action,
     Counts,
@@ -35,15 +36,21 @@ from splitbrain.substrates.proxy.knowledge import (
 )
 from splitbrain.substrates.tools.child import PipedProcess, describe_exit
 
-_TIMEOUT_S = 10.0
+_TIMEOUT_S = CONFIRMED_HOLD_S + 10
+"""This process itself may be blocked until a hold has expired."""
 _CONFIRMATION_S = UNCONFIRMED_HOLD_S - 1
 """Leaves time for a confirmation to reach the proxy."""
+_RENEWAL_S = 2.0
 _CALL_PREFIX = b'{"id":0,'
 _DECODER = msgspec.json.Decoder(Reply)
 
 
 class Proxies:
     """Controls the child process that runs all the proxies of a run.
+
+    Attributes:
+        has_lost_hold: whether this process has been blocked for so long, since ``watch``, that the
+            proxy may have released a call by itself.
 
     Raises:
         HarnessError: from any method, if the process has exited or rejects a request.
@@ -56,6 +63,8 @@ class Proxies:
         self._last_id = 0
         self._lock = asyncio.Lock()
         self._listener: Callable[[HeldCall], None] = self.release
+        self._renewals: dict[tuple[int, str], asyncio.TimerHandle] = {}
+        self.has_lost_hold = False
         self._replies = asyncio.Queue[bytes]()
         self._reading = start_task(self._read())
 
@@ -105,6 +114,7 @@ class Proxies:
         describes the other arguments.
         """
         self._listener = listener
+        self.has_lost_hold = False
         await self._request(
             Request(
                 id=0,
@@ -135,11 +145,24 @@ class Proxies:
         if time.monotonic_ns() - call.time_ns > _CONFIRMATION_S * 1e9:
             self.release(call)
             return False
-        self._send(Request(id=0, op="keep", call=call.number, side=call.side))
+        self._renew(call)
         return True
+
+    def _renew(self, call: HeldCall) -> None:
+        self._stop_renewing(call)
+        self._send(Request(id=0, op="keep", call=call.number, side=call.side))
+        renewal = asyncio.get_running_loop().call_later(_RENEWAL_S, self._renew, call)
+        self._renewals[call.number, call.side] = renewal
+
+    def _stop_renewing(self, call: HeldCall) -> None:
+        if renewal := self._renewals.pop((call.number, call.side), None):
+            renewal.cancel()
+            held_s = time.monotonic() - renewal.when() + _RENEWAL_S
+            self.has_lost_hold |= held_s > CONFIRMED_HOLD_S - 1
 
     def act(self, call: HeldCall, action: Action) -> None:
         """Begin an action on a held request or reply. It replaces any action in progress."""
+        self._stop_renewing(call)
         if call.state != "forwarded":
             self._send(Request(id=0, op="act", call=call.number, side=call.side, action=action))
 
@@ -160,6 +183,8 @@ class Proxies:
         return (await self._request(Request(id=0, op="counts"))).counts
 
     async def close(self) -> None:
+        for renewal in self._renewals.values():
+            renewal.cancel()
         await self._process.close(1.0)
         await end_tasks([self._reading])
         self._replies.put_nowait(b"")

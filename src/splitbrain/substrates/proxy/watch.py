@@ -18,6 +18,7 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from splitbrain.substrates.proxy import (
+    CONFIRMED_HOLD_S,
     UNCONFIRMED_HOLD_S,
     Action,
     HeldCall,
@@ -158,17 +159,16 @@ class CallWatch:
         self.act(*key, Action())
 
     def keep(self, number: int, side: str) -> None:
-        """Hold a call until ``act`` is called."""
-        hold = self._holds.get((number, side))
-        if hold is not None and hold.timer is not None:
-            hold.timer.cancel()
+        """Confirm a hold, or renew its confirmation."""
+        self.act(number, side, Action(hold_s=CONFIRMED_HOLD_S))
 
     def act(self, number: int, side: str, action: Action) -> None:
         """Begin an action, which replaces any earlier one. The hold may have ended already."""
         hold = self._holds.get((number, side))
         if hold is None:
             return
-        self.keep(number, side)
+        if hold.timer is not None:
+            hold.timer.cancel()
         self._change_cuts(hold, action)
         if action.hold_s:
             loop = asyncio.get_running_loop()

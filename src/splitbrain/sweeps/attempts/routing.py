@@ -141,7 +141,8 @@ class CallRouter:
     def misses(self) -> Iterator[str]:
         """Describe each part of the schedule that has not happened."""
         faults, order = self._faults, self._request.schedule.order
-        if self._was_blocked and (faults.waiting or order):
+        has_lost_hold = self._application.proxies.has_lost_hold
+        if has_lost_hold or (self._was_blocked and (faults.waiting or order)):
             yield (
                 "a call could not be held for a kill, a pause or a race, because the test kept "
                 "Python's global interpreter lock; perform the action in a subprocess"

@@ -1,8 +1,19 @@
-"""A muted poll is reported again as soon as it finds work, or is due for a fault."""
+"""Which calls the proxy reports, and for how long it holds them."""
+
+import asyncio
+from types import SimpleNamespace
 
 from splitbrain.substrates.proxy import HeldCall, Likeness, Mute, Trigger
 from splitbrain.substrates.proxy.watch import CallWatch
 
+POP = {
+    "number": 1,
+    "link": "a->b",
+    "protocol": "redis",
+    "signature": "LPOP jobs",
+    "writes": True,
+}
+AT_POP = Trigger(id=1, links=frozenset({"a->b"}), side="request", signature="LPOP jobs")
 EMPTY_POLL = Mute(
     link="a->b",
     signature="LPOP jobs",
@@ -16,14 +27,7 @@ def reported_sides(*, request="usual", reply="nothing", outcome="data", triggers
     watch = CallWatch(reports.append, lambda *_: None)
     watch.set_mutes([EMPTY_POLL])
     watch.set_triggers(triggers)
-    call = {
-        "number": 1,
-        "link": "a->b",
-        "protocol": "redis",
-        "signature": "LPOP jobs",
-        "writes": True,
-        "request_digests": (request,),
-    }
+    call = {**POP, "request_digests": (request,)}
     watch.offer(HeldCall(side="request", **call), None)
     watch.offer(HeldCall(side="reply", outcome=outcome, reply_digests=(reply,), **call), None)
     return [report.side for report in reports]
@@ -37,5 +41,19 @@ def test_only_a_poll_with_its_usual_request_and_reply_is_muted():
 
 
 def test_a_poll_that_a_trigger_counts_is_not_muted():
-    trigger = Trigger(id=1, links=frozenset({"a->b"}), side="request", signature="LPOP jobs")
-    assert reported_sides(triggers=[trigger]) == ["request", "reply"]
+    assert reported_sides(triggers=[AT_POP]) == ["request", "reply"]
+
+
+def test_a_confirmed_hold_ends_unless_it_is_renewed(monkeypatch):
+    monkeypatch.setattr("splitbrain.substrates.proxy.watch.CONFIRMED_HOLD_S", 0.01)
+
+    async def hold_and_fall_silent():
+        is_released = asyncio.Event()
+        watch = CallWatch(lambda _: None, lambda *_: None)
+        watch.set_triggers([AT_POP])
+        gate = SimpleNamespace(release=is_released.set)
+        assert watch.offer(HeldCall(side="request", **POP), gate)
+        watch.keep(1, "request")
+        await asyncio.wait_for(is_released.wait(), 30)
+
+    asyncio.run(hold_and_fall_silent())
