@@ -149,10 +149,11 @@ class Proxies:
         return True
 
     def _renew(self, call: HeldCall) -> None:
+        """The timer comes first, because sending can give the interpreter lock away."""
         self._stop_renewing(call)
-        self._send(Request(id=0, op="keep", call=call.number, side=call.side))
         renewal = asyncio.get_running_loop().call_later(_RENEWAL_S, self._renew, call)
         self._renewals[call.number, call.side] = renewal
+        self._send(Request(id=0, op="keep", call=call.number, side=call.side))
 
     def _stop_renewing(self, call: HeldCall) -> None:
         if renewal := self._renewals.pop((call.number, call.side), None):
