@@ -40,7 +40,7 @@ CONNECT: Final = "connect"
 UNCONFIRMED_HOLD_S: Final = 5.0
 """How long a call is held if the proxy's client does not respond to its report."""
 CONFIRMED_HOLD_S: Final = 20.0
-"""The same after each confirmation, because the held caller may then block the client's process."""
+"""How long a confirmation lasts. A caller in the client's own process may block its next message."""
 
 
 class Flow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -8,8 +8,9 @@
 5. If idle time can be skipped, the long recording follows (see ``long_recording``).
 
 All steps are repeated without the tracers if the test passes only without them, and with skipping if
-its check does not pass in real time. Steps 2 and 3 are
-also repeated if they show that words in the names of calls are random, which the proxy then masks.
+its check does not pass in real time. A long watch of the idle application then precedes them. Steps 2
+and 3 are also repeated if they show that words in the names of calls are random, which the proxy then
+masks.
 """
 
 from __future__ import annotations
