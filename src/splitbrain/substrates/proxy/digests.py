@@ -12,6 +12,7 @@ import zlib
 from typing import Final
 
 _TOKEN: Final = re.compile(rb"[A-Za-z0-9_+.-]+")
+_TIME_OF_DAY: Final = re.compile(rb"(?<!\d)\d\d?:\d\d(?::\d\d)?(?:\.\d+)?")
 _DIGIT: Final = re.compile(rb"\d")
 _CONTROL_BYTE: Final = re.compile(rb"[\x01-\x08\x0b\x0e-\x1d]")
 _SMALL_LETTERS: Final = re.compile(rb"[a-z]{4,}")
@@ -43,6 +44,8 @@ def digests_of(content: bytes | None) -> tuple[str, ...]:
     [False, True, True, True]
     >>> [a == b for a, b in zip(one, digests_of(b"pay 7 at 1700000001"))]
     [False, False, True, True]
+    >>> digests_of(b"2027-01-10T02:26:59.5Z")[1] == digests_of(b"2027-01-10T02:27:00.25Z")[1]
+    True
     >>> import gzip
     >>> digests_of(gzip.compress(b"pay 5 at 1700000001")) == one
     True
@@ -56,7 +59,7 @@ def digests_of(content: bytes | None) -> tuple[str, ...]:
     unencoded = _BASE64.sub(_mask_base64, examined)
     return (
         _digest(b"all", content),
-        _digest(b"short", _TOKEN.sub(_mask_id, unencoded)),
+        _digest(b"short", _TOKEN.sub(_mask_id, _TIME_OF_DAY.sub(b"?", unencoded))),
         _digest(b"words", b" ".join(_words(unencoded))),
         _digest(b"structure", _structure(examined)),
     )

@@ -385,7 +385,7 @@ def _timeout_s(thread: int, name: str, arguments: Sequence[int]) -> float:
     option = socket.SO_SNDTIMEO if name in _SENDING else socket.SO_RCVTIMEO
     value = ctypes.create_string_buffer(_PAIR.size)
     size = ctypes.c_int(_PAIR.size)
-    with borrowed(thread, target) as fd:
+    with borrowed(int(status_of(thread)["Tgid"]), target) as fd:
         libc().getsockopt(fd, socket.SOL_SOCKET, option, value, ctypes.byref(size))
     seconds, microseconds = _PAIR.unpack(value.raw)
     return float(seconds + microseconds / 1e6) or math.inf
@@ -417,16 +417,21 @@ def fields_of(path: str) -> dict[str, str]:
 
 
 @contextlib.contextmanager
-def borrowed(thread: int, fd: int) -> Iterator[int]:
-    """Duplicate a descriptor of a traced thread into this process."""
-    with contextlib.ExitStack() as descriptors:
+def borrowed(pid: int, fd: int) -> Iterator[int]:
+    """Duplicate a descriptor of a traced process into this one."""
+    process = _obtain(_PIDFD_OPEN, pid, 0)
+    try:
+        duplicate = _obtain(_PIDFD_GETFD, process, fd, 0)
+    finally:
+        os.close(process)
+    try:
+        yield duplicate
+    finally:
+        os.close(duplicate)
 
-        def obtain(*call: int) -> int:
-            new: int = libc().syscall(*map(ctypes.c_long, call))
-            if new < 0:
-                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-            descriptors.callback(os.close, new)
-            return new
 
-        process = obtain(_PIDFD_OPEN, int(status_of(thread)["Tgid"]), 0)
-        yield obtain(_PIDFD_GETFD, process, fd, 0)
+def _obtain(*call: int) -> int:
+    descriptor: int = libc().syscall(*map(ctypes.c_long, call))
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor

@@ -33,8 +33,8 @@ class _Connection(NamedTuple):
 
 
 @contextlib.contextmanager
-def _socket_of(thread: int, descriptor: int) -> Iterator[socket.socket]:
-    with borrowed(thread, descriptor) as duplicate:
+def _socket_of(pid: int, descriptor: int) -> Iterator[socket.socket]:
+    with borrowed(pid, descriptor) as duplicate:
         wrapper = socket.socket(fileno=duplicate)
         try:
             yield wrapper
@@ -44,7 +44,7 @@ def _socket_of(thread: int, descriptor: int) -> Iterator[socket.socket]:
 
 def timeout_ns(thread: Thread, descriptor: int, option: int) -> int:
     """Return a timeout of a socket, or 0 if it has none or is no socket."""
-    with contextlib.suppress(OSError), _socket_of(thread.tid, descriptor) as connection:
+    with contextlib.suppress(OSError), _socket_of(thread.process.pid, descriptor) as connection:
         setting = connection.getsockopt(socket.SOL_SOCKET, option, PAIR.size)
         seconds, microseconds = PAIR.unpack(setting)
         return int(seconds * BILLION + microseconds * 1000)
@@ -59,7 +59,7 @@ class Connections:
 
     def add(self, thread: Thread, descriptor: int, outside: str) -> None:
         """Watch a socket that is about to connect or to listen."""
-        with contextlib.suppress(OSError), _socket_of(thread.tid, descriptor) as connection:
+        with contextlib.suppress(OSError), _socket_of(thread.process.pid, descriptor) as connection:
             if connection.proto == socket.IPPROTO_TCP:  # an accepted socket inherits this
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             elif not outside:

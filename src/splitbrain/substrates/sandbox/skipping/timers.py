@@ -13,6 +13,7 @@ import os
 import re
 import signal
 import struct
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -116,14 +117,22 @@ class Timers:
         if number == calls.TIMER_DELETE:
             self._armed.pop((pid, calls.TIMER_SETTIME, first), None)
             return None
-        describe = _posix_timer if number == calls.TIMER_SETTIME else _timer_descriptor
-        clock, fire = describe(pid, first)
-        if self._deadline(Timeout(1, clock)) is None:
-            return None
+        key = pid, number, first
         value_ns, interval_ns = _read_setting(memory, arguments[2], 1)
-        self._report((pid, number, first), memory, arguments[3], 1)
-        timeout = Timeout(value_ns, clock if arguments[1] & calls.ABSOLUTE else None)
-        self._arm((pid, number, first), timeout, interval_ns, fire)
+        is_absolute = bool(arguments[1] & calls.ABSOLUTE)
+        if number == calls.TIMER_SETTIME:
+            clock, fire = _posix_timer(pid, first)
+            if self._deadline(Timeout(1, clock)) is None:
+                return None
+        elif not (value_ns or arguments[3]):  # the kernel can stop it
+            self._armed.pop(key, None)
+            return None
+        else:
+            _discard_expiries(pid, first)
+            clock = _clock_of_descriptor(pid, first) if is_absolute else time.CLOCK_MONOTONIC
+            fire = functools.partial(_wake, pid, first)
+        self._report(key, memory, arguments[3], 1)
+        self._arm(key, Timeout(value_ns, clock if is_absolute else None), interval_ns, fire)
         return 0
 
     def _setting(self, key: _Key) -> tuple[int, int]:
@@ -158,12 +167,14 @@ def _read_setting(memory: int, pointer: int, unit_ns: int) -> tuple[int, int]:
     return value_s * BILLION + value * unit_ns, interval_s * BILLION + interval * unit_ns
 
 
-def _timer_descriptor(pid: int, descriptor: int) -> tuple[int, Callable[[], object]]:
-    """Return its clock and its effect. As in the kernel, a new setting discards unread expiries."""
+def _discard_expiries(pid: int, descriptor: int) -> None:
+    """The kernel does that at each new setting."""
     with borrowed(pid, descriptor) as timer:
         seccomp.call("timerfd_settime", timer, 0, bytes(_SETTING.size), None)
-        clock = int(fields_of(f"/proc/self/fdinfo/{timer}")["clockid"])
-    return clock, functools.partial(_wake, pid, descriptor)
+
+
+def _clock_of_descriptor(pid: int, descriptor: int) -> int:
+    return int(fields_of(f"/proc/{pid}/fdinfo/{descriptor}")["clockid"])
 
 
 def _posix_timer(pid: int, timer_id: int) -> tuple[int, Callable[[], object]]:
