@@ -79,19 +79,25 @@ from splitbrain.systems.stack.templates import placeholders, words_of
 _SERVER_TIMEOUT_S: Final = 120
 """The servers derive limits from this value, such as PostgreSQL's ``lock_timeout``."""
 
+_SERVER_READY_S: Final = 3 * READY_S
+"""On a loaded machine, RabbitMQ starts almost three times as slowly when its waits are traced."""
+
 _READER: Final = "_reader"
 """The caller of the links through which splitbrain reads the servers' data."""
 
 _Restorer = Callable[[], Awaitable[None]]
 
 
-def _without_fsync(stack: Stack) -> Stack:
-    """Make PostgreSQL's data faster to restore. A server never loses power."""
+def _with_server_defaults(stack: Stack) -> Stack:
+    """Allow for the tracer, and make PostgreSQL's data faster to restore: it never loses power."""
     services = dict(stack.services)
     for name, service in stack.services.items():
+        if service.command:
+            continue
+        defaults = {"ready-seconds": f"{_SERVER_READY_S:g}"}
         if service.system == "postgres" and "postgres.fsync" not in service.options:
-            options = {"fsync": "off", **service.options}
-            services[name] = dataclasses.replace(service, options=options)
+            defaults["fsync"] = "off"
+        services[name] = dataclasses.replace(service, options={**defaults, **service.options})
     stack.services = services
     return stack
 
@@ -150,7 +156,7 @@ class StackApplication:
         self.clock = SharedClock()
         self._has_action_data = has_action_data
         self._action_data: ActionData | None = None
-        stack = _without_fsync(without_clients(stack))
+        stack = _with_server_defaults(without_clients(stack))
         self._stack = stack
         self.services = {name: nodes_of(stack, name) for name in stack.services}
         self._commands = [name for name, service in stack.services.items() if service.command]

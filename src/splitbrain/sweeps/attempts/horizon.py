@@ -12,6 +12,8 @@ that the time alone does not explain it.
 from __future__ import annotations
 
 import time
+from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -26,6 +28,7 @@ from splitbrain.sweeps.attempts.history import AttemptHistory
 from splitbrain.sweeps.attempts.observer import StateObserver
 from splitbrain.sweeps.attempts.request import NextAttempt
 from splitbrain.sweeps.attempts.waiting import RECHECK_S, AttemptWaits
+from splitbrain.sweeps.calls import Observed
 from splitbrain.sweeps.observing.timing import SHORT_HORIZON_S, Reaction
 from splitbrain.sweeps.observing.traffic import AttemptTraffic
 from splitbrain.sweeps.settings import PATIENCE, SweepSettings
@@ -34,6 +37,7 @@ _GROWTH: Final = 0.5
 """The pause between two tries is this share of the time since the fault."""
 _TOLERANCE_S: Final = 3.0
 """Load may delay a recovery by this much beyond the user's bound, except in a confirmation."""
+_PERIODIC_COUNT: Final = 5
 _SET_BOUND: Final = "set recovery_s (--recovery-s) to the longest time that the work may take"
 
 
@@ -296,5 +300,18 @@ class Horizon:
         self._timing.routines |= {call.kind for call in late}
         writes = {call.name for call in late if call.has_effect}
         self._timing.late_writes |= writes - self._timing.names
+        self._learn_periodic_writes(traffic.calls[self._first_late_call :])
         del traffic.calls[self._first_late_call :]
         traffic.all_calls[:] = (call for call in traffic.all_calls if call not in late)
+
+    def _learn_periodic_writes(self, late: Sequence[Observed]) -> None:
+        """Such a write is idle, although it is too slow for the studies to have seen it."""
+        writes = [
+            call
+            for call in pending.work_in(late)
+            if call.outcome and call.name not in self._timing.work
+        ]
+        counts = Counter(call.kind for call in writes)
+        for call in writes:
+            if counts[call.kind] >= _PERIODIC_COUNT:
+                self._traffic.habits.idle.learn(call)

@@ -168,7 +168,24 @@ class HabitRecorder:
         is_skipping = begin_skipping(self._trials)
         self._make_plan(first, recordings, late_writes)
         self._check_exclusions(first, recordings)
-        return not is_skipping or (yield from record_long(self._trials))
+        if not is_skipping:
+            return True
+        can_continue = yield from record_long(self._trials)
+        self._mark_periodic_writes([first, *recordings])
+        return can_continue
+
+    def _mark_periodic_writes(self, attempts: Sequence[AttemptTrace]) -> None:
+        """One that has fallen into a recording by chance is no rare write of the test."""
+        habits = self._habits
+        for attempt in attempts:
+            self._mark_idle(
+                [
+                    call
+                    for call in attempt.calls
+                    if not call.is_idle and call.name not in habits.timing.work
+                ]
+            )
+        habits.writes = [call for call in habits.writes if not call.is_idle]
 
     def _check_exclusions(
         self, first: AttemptTrace, recordings: Sequence[AttemptTrace]
