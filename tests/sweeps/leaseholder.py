@@ -65,6 +65,14 @@ def spin():
         time.sleep(1e-5)
 
 
+def lock_periodically():
+    while True:
+        time.sleep(100)
+        queue.set("mutex", 1)
+
+
+if "locks" in traits:
+    threading.Thread(target=lock_periodically, daemon=True).start()
 if "spins" in traits:
     threading.Thread(target=spin, daemon=True).start()
 while True:
@@ -77,6 +85,8 @@ while True:
         while "endless" in traits:
             time.sleep(600)
             queue.incr("steps")
+        if "locks" in traits and queue.lindex("jobs", 0) == b"coincidence":
+            queue.set("mutex", 1)
         finish(token)
         if "expires" in traits or "expires-soon" in traits:
             queue.expire("total", 600 if "expires" in traits else 60)

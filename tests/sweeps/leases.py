@@ -1,6 +1,7 @@
 """A user's sweeps of ``leaseholder.py``. ``test_timers.py`` runs them, and checks each verdict."""
 
 import contextlib
+import itertools
 import time
 from pathlib import Path
 
@@ -14,6 +15,7 @@ pytestmark = pytest.mark.sweep(
 )
 ONLY_THE_TOTAL = ["client->queue", "SET lease", "LPOP jobs"]
 BEGAN_S = time.time()  # noqa: TID251
+ATTEMPTS = itertools.count(1)
 UNTRACED = {"SPLITBRAIN_RECORD_CONNECTIONS": "0"}
 
 
@@ -23,9 +25,9 @@ def stack(*traits, **settings):
     return sb.Stack(services, env={"QUEUE": "{queue}"}, directory=Path(__file__).parent)
 
 
-def add_once(sweep):
+def add_once(sweep, job="job"):
     with contextlib.closing(redis.from_url(sweep.url("queue"))) as queue:
-        sweep.act(lambda: queue.rpush("jobs", "job"))
+        sweep.act(lambda: queue.rpush("jobs", job))
 
         @sweep.eventually
         def added_once():
@@ -111,6 +113,11 @@ def test_timer_after_a_retry(sweep):
 @pytest.mark.sweep(stack("reports"), exclude=ONLY_THE_TOTAL)
 def test_late_write(sweep):
     add_once(sweep)
+
+
+@pytest.mark.sweep(stack("locks"), exclude=ONLY_THE_TOTAL)
+def test_periodic_write_in_one_recording(sweep):
+    add_once(sweep, "coincidence" if next(ATTEMPTS) == 3 else "job")
 
 
 @pytest.mark.sweep(stack("spins"), exclude=ONLY_THE_TOTAL)

@@ -31,6 +31,7 @@ VERDICTS = {
     "loss_between_slow_polls": "failure INVALID: added_once failed without any fault",
     "timer_after_a_retry": "failure INVALID: .*worked again, after 10 min",
     "late_write": "VALID: .*1 write long after the test, such as worker->queue INCRBY reports",
+    "periodic_write_in_one_recording": "VALID: .*1 fault at calls that vary",
     "busy_thread": "failure UNKNOWN: .*still missing after 20 s.* of worker is hardly ever idle",
     "no_skipping": "failure UNKNOWN: .*still missing after 20 s.*next +set recovery_s",
     "no_skipping_with_a_bound": "failure INVALID: added_once failed after a kill",

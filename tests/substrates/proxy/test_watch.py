@@ -1,9 +1,11 @@
 """Which calls the proxy reports, and for how long it holds them."""
 
 import asyncio
+import time
 from types import SimpleNamespace
 
 from splitbrain.substrates.proxy import HeldCall, Likeness, Mute, Trigger
+from splitbrain.substrates.proxy.client import Proxies
 from splitbrain.substrates.proxy.watch import CallWatch
 
 POP = {
@@ -57,3 +59,19 @@ def test_a_confirmed_hold_ends_unless_it_is_renewed(monkeypatch):
         await asyncio.wait_for(is_released.wait(), 30)
 
     asyncio.run(hold_and_fall_silent())
+
+
+def test_a_client_that_could_not_renew_a_hold_knows_that_it_may_be_lost(monkeypatch):
+    monkeypatch.setattr("splitbrain.substrates.proxy.client.CONFIRMED_HOLD_S", 1.05)
+
+    async def hold_while_blocked():
+        process = SimpleNamespace(reader=asyncio.StreamReader(), write=lambda _: None)
+        proxies = Proxies(process, "")
+        call = HeldCall(side="request", state="held", time_ns=time.monotonic_ns(), **POP)
+        assert proxies.keep(call)
+        time.sleep(0.1)  # noqa: ASYNC251
+        assert not proxies.has_lost_hold
+        proxies.release(call)
+        return proxies.has_lost_hold
+
+    assert asyncio.run(hold_while_blocked())

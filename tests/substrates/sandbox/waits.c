@@ -109,6 +109,14 @@ static void timers(void) {
     setting.it_value = in_an_hour(CLOCK_REALTIME);
     timerfd_settime(descriptor, TFD_TIMER_ABSTIME, &setting, NULL);
     expect("timerfd_settime", read(descriptor, &count, sizeof count) > 0 && count == 1);
+    struct itimerspec stopped = {0}, relative = {.it_value = {HOUR}};
+    timerfd_settime(descriptor, 0, &relative, NULL);
+    expect("relative timerfd_settime", read(descriptor, &count, sizeof count) > 0 && count == 1);
+    relative.it_value.tv_sec = HOUR / 2;
+    timerfd_settime(descriptor, 0, &relative, NULL);
+    timerfd_settime(descriptor, 0, &stopped, NULL);
+    struct pollfd timer_events = {descriptor, POLLIN};
+    expect("stopped timerfd", poll(&timer_events, 1, HOUR * 1000) == 0);
 }
 
 /* The parent's wait is interrupted by a pause, and then by an ignored signal. */

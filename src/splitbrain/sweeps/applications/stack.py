@@ -94,7 +94,7 @@ def _with_server_defaults(stack: Stack) -> Stack:
     for name, service in stack.services.items():
         if service.command:
             continue
-        defaults = {"ready-seconds": f"{_SERVER_READY_S:g}"}
+        defaults: dict[str, str | float] = {"ready-seconds": _SERVER_READY_S}
         if service.system == "postgres" and "postgres.fsync" not in service.options:
             defaults["fsync"] = "off"
         services[name] = dataclasses.replace(service, options={**defaults, **service.options})

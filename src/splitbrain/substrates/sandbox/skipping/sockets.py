@@ -59,7 +59,10 @@ class Connections:
 
     def add(self, thread: Thread, descriptor: int, outside: str) -> None:
         """Watch a socket that is about to connect or to listen."""
-        with contextlib.suppress(OSError), _socket_of(thread.process.pid, descriptor) as connection:
+        with (
+            contextlib.suppress(OSError),
+            _socket_of(thread.process.pid, descriptor) as connection,
+        ):
             if connection.proto == socket.IPPROTO_TCP:  # an accepted socket inherits this
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             elif not outside:
