@@ -9,7 +9,7 @@ import pytest
 from splitbrain.nemesis.triggers.call_points import AFTER, CallPoint, Name
 from splitbrain.substrates.sandbox.skipping.service import unsupported
 from splitbrain.substrates.tools.procfs import find_program
-from splitbrain.sweeps.attempts.pending import is_unfinished, reactions_in
+from splitbrain.sweeps.attempts.pending import bystanders, is_unfinished, reactions_in
 from splitbrain.sweeps.calls import Observed
 from splitbrain.sweeps.observing.timing import Timing
 from tests.sweeps.test_sweeps import require
@@ -114,3 +114,10 @@ def test_attempts_share_a_look_ahead_only_if_the_programs_have_gone_through_the_
         reaction(write("finish", "dropped-request", "")),
     ]
     assert len(set(others)) == len(others)
+
+
+def test_a_service_with_a_failed_call_is_no_bystander():
+    timing = Timing(silent={"web", "worker"})
+    assert bystanders([TAKE, FINISH], timing) == {"web", "worker"}
+    assert bystanders([write("take", "kill"), TAKE], timing) == {"web"}
+    assert bystanders([write("take", outcome="error"), TAKE], timing) == {"web"}

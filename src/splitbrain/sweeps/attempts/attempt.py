@@ -184,6 +184,7 @@ class SweepAttempt:
             history=self.history,
             observer=self.observer,
         )
+        self.waits.bystanders = self.horizon.bystanders
         self.quiet = Quiet(
             application,
             settings,

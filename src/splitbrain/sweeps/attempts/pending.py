@@ -60,6 +60,12 @@ def is_unfinished(
     return bool(undone)
 
 
+def bystanders(calls: Sequence[Observed], timing: Timing) -> set[str]:
+    """Return the services that are silent without a fault, and whose calls have all succeeded."""
+    troubled = {call.name.caller for call in calls if call.fault or not is_confirmed(call)}
+    return timing.silent - troubled
+
+
 def reactions_in(calls: Sequence[Observed], timing: Timing) -> set[Reaction]:
     """Each may have set a timer, in a stored value or in memory. Only waiting shows that."""
     reactions = set[Reaction]()

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final
 
 from splitbrain.substrates.sandbox.messages import ClockUsage
@@ -20,7 +20,7 @@ RECHECK_S: Final = 0.25
 _STEP_S: Final = 5.0
 """The longest skip after which the sweep looks at the application again."""
 _SLACK_SHARE, _SLACK_MAX_S = 0.01, 0.5
-"""The ticks of Redis may be late by this share of the time since the application has last worked."""
+"""A tick may be late by this share of the time since the application has last worked."""
 _REVIEW_S: Final = 10.0
 _SPEED_MIN: Final = 10.0
 """The seconds that must pass for each second of CPU time, which does not depend on the load."""
@@ -32,6 +32,7 @@ class AttemptWaits:
 
     Attributes:
         is_blocked: returns whether a fault or a restart requires real time.
+        bystanders: returns the services whose ticks may be late, like those of Redis.
         obstacle: why the attempt has given skipping up, or "".
     """
 
@@ -39,6 +40,7 @@ class AttemptWaits:
         self._clock = clock
         self._traffic = traffic
         self.is_blocked: Callable[[], bool] = lambda: False
+        self.bystanders: Callable[[], Collection[str]] = tuple
         self.obstacle = ""
         self._is_waiting = False
         self._waited_s = 0.0
@@ -77,10 +79,11 @@ class AttemptWaits:
     async def _skip(self, seconds: float) -> None:
         self._usage = self._usage or self._clock.usage()
         silent_s = time.monotonic() - max(self._traffic.active_s, self._traffic.began_ns / 1e9)
+        slack_s = min(_SLACK_SHARE * silent_s, _SLACK_MAX_S)
         began_s = real_time_s()
         self._is_waiting = True
         try:
-            await self._clock.skip(seconds, min(_SLACK_SHARE * silent_s, _SLACK_MAX_S))
+            await self._clock.skip(seconds, slack_s, self.bystanders())
         finally:
             self._is_waiting = False
             self._waited_s = real_time_s()
