@@ -60,6 +60,13 @@ def finish(token):
         queue.eval(FENCED, 0, token)
 
 
+def settle_accounts():
+    for account in (1, 2):
+        if queue.exists(f"due:{account}") and queue.set(f"lease:{account}", 1, nx=True, ex=300):
+            time.sleep(account - 1)  # the writes keep their order
+            queue.pipeline().incr(f"total:{account}").delete(f"due:{account}").execute()
+
+
 def spin():
     while True:
         time.sleep(1e-5)
@@ -96,6 +103,8 @@ while True:
         if "undoes" in traits:
             time.sleep(900)
             queue.decr("total")
+    if "two-accounts" in traits:
+        settle_accounts()
     if "reaps" in traits:
         queue.eval(REAPER, 0)
     time.sleep(60 if "polls-slowly" in traits else 1)

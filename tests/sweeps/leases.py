@@ -65,6 +65,11 @@ def test_slow_job(sweep):
     add_once(sweep)
 
 
+@pytest.mark.sweep(stack("slow"), exclude=ONLY_THE_TOTAL, recovery_s="20m", minutes=4)
+def test_slow_job_with_a_bound(sweep):
+    add_once(sweep)
+
+
 @pytest.mark.sweep(stack("endless"))
 def test_endless_job(sweep):
     add_once(sweep)
@@ -143,6 +148,22 @@ def test_fenced_write(sweep):
 @pytest.mark.sweep(stack("unfenced", nodes=2), faults=["pause"])
 def test_unfenced_write(sweep):
     add_once(sweep)
+
+
+@pytest.mark.sweep(
+    stack("two-accounts", nodes=2),
+    faults=["pause"],
+    occurrences=1,
+    exclude=["client->queue", "SET lease*"],
+)
+def test_unfenced_write_beside_a_similar_job(sweep):
+    with contextlib.closing(redis.from_url(sweep.url("queue"))) as queue:
+        sweep.act(lambda: queue.mset({"due:1": 1, "due:2": 1}))
+
+        @sweep.eventually
+        def first_added_once():
+            assert queue.exists("due:1", "due:2") == 0
+            assert queue.get("total:1") == b"1"
 
 
 @pytest.mark.sweep(stack("scripts", nodes=2), faults=["kill", "pause"])

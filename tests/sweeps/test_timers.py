@@ -21,6 +21,7 @@ VERDICTS = {
     "kept_bound": "VALID: .*no timer fires later than 6 min 40 s",
     "each_attempt_begins_at_the_real_time": "VALID: ",
     "slow_job": "VALID: .*recovered after 7 min",
+    "slow_job_with_a_bound": "VALID: .*recovered after 5 min",
     "endless_job": "failure UNKNOWN: .*without any fault, but the application was still working",
     "slow_job_without_skipping": "failure UNKNOWN: .*over 20 s could not be awaited",
     "expiring_result": "VALID: .*without any fault, the check stops passing after",
@@ -37,6 +38,7 @@ VERDICTS = {
     "no_skipping_with_a_bound": "failure INVALID: added_once failed after a kill",
     "fenced_write": "VALID: .*pauses",
     "unfenced_write": "failure INVALID: .*held for 5 min.* until worker-. had made the same call",
+    "unfenced_write_beside_a_similar_job": "failure INVALID: first_added_once .*held for 5 min",
     "unfenced_second_script": "failure INVALID: added_once failed after a pause",
     "job_that_kills_twice": "failure INVALID: added_once failed after .*kills",
 }

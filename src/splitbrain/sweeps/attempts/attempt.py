@@ -110,7 +110,9 @@ class SweepAttempt:
             horizon_s=habits.timing.horizon_s(settings),
         )
         self.began_s = real_time_s()
-        self.waits = AttemptWaits(application.clock, self.traffic)
+        self.waits = AttemptWaits(
+            application.clock, self.traffic, may_give_up=settings.recovery_s is None
+        )
         self.history = AttemptHistory(self.traffic.time_ns)
         self.study = AttemptStudy(request.study, application, self.traffic, self.waits)
         patience = PATIENCE if request.purpose == "confirmation" else 1

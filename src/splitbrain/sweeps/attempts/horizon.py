@@ -128,6 +128,8 @@ class Horizon:
         if bound_s is None:
             is_short = self.length_s <= SHORT_HORIZON_S
             return self._settings.period_s if is_confirmation and is_short else self.length_s
+        if self._timing.is_provisional and not self._application.clock.obstacle:
+            return SHORT_HORIZON_S
         if is_confirmation:
             return bound_s
         return min(PATIENCE * bound_s, bound_s + _TOLERANCE_S)

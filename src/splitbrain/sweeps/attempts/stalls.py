@@ -77,12 +77,18 @@ class Stalls:
         return min(horizon_s, _LATEST_REQUEST_S)
 
     def _successor(self, held: Observed) -> Observed | None:
-        for call in reversed(self._traffic.calls):
-            if call is held:
-                break
-            has_ended = bool(call.outcome) or not call.has_reply
-            if call.fingerprint == held.fingerprint and has_ended and not call.is_idle:
-                return call
+        """Other jobs make similar calls, so all the usual ones must have been made without this."""
+        similar = [
+            call
+            for call in self._traffic.calls
+            if call.fingerprint == held.fingerprint
+            and (call is held or ((call.outcome or not call.has_reply) and not call.is_idle))
+        ]
+        usual = sum(
+            call.fingerprint == held.fingerprint for call in self._traffic.habits.writes
+        )
+        if len(similar) > max(1, usual) and similar[-1] is not held:
+            return similar[-1]
         return None
 
     def _is_silent(self) -> bool:

@@ -24,11 +24,16 @@ _SLACK_SHARE, _SLACK_MAX_S = 0.01, 0.5
 _REVIEW_S: Final = 10.0
 _SPEED_MIN: Final = 10.0
 """The seconds that must pass for each second of CPU time, which does not depend on the load."""
+_SLOW_REVIEWS_MAX: Final = 3
+"""One or two may include the start of a program."""
 _PRESENCE_S: Final = 2.0
 
 
 class AttemptWaits:
     """The waits of one attempt.
+
+    Args:
+        may_give_up: false if the user has set the horizon, so that real time would be even slower.
 
     Attributes:
         is_blocked: returns whether a fault or a restart requires real time.
@@ -36,8 +41,11 @@ class AttemptWaits:
         obstacle: why the attempt has given skipping up, or "".
     """
 
-    def __init__(self, clock: SharedClock, traffic: AttemptTraffic) -> None:
+    def __init__(
+        self, clock: SharedClock, traffic: AttemptTraffic, *, may_give_up: bool
+    ) -> None:
         self._clock = clock
+        self._may_give_up = may_give_up
         self._traffic = traffic
         self.is_blocked: Callable[[], bool] = lambda: False
         self.bystanders: Callable[[], Collection[str]] = tuple
@@ -47,6 +55,7 @@ class AttemptWaits:
         """The real time at which the latest skip ended."""
         self._usage: ClockUsage | None = None
         self._unreviewed_s = 0.0
+        self._slow_reviews = 0
 
     @property
     def can_skip(self) -> bool:
@@ -88,7 +97,7 @@ class AttemptWaits:
             self._is_waiting = False
             self._waited_s = real_time_s()
         self._unreviewed_s += self._waited_s - began_s
-        if self._unreviewed_s > _REVIEW_S:
+        if self._may_give_up and self._unreviewed_s > _REVIEW_S:
             self._review(self._usage)
 
     def _review(self, earlier: ClockUsage) -> None:
@@ -96,5 +105,7 @@ class AttemptWaits:
         usage = self._usage = self._clock.usage()
         self._unreviewed_s = 0.0
         skipped_s, cpu_s = usage.skipped_s - earlier.skipped_s, usage.cpu_s - earlier.cpu_s
-        if skipped_s < max(_SPEED_MIN * cpu_s, _REVIEW_S):
+        is_slow = skipped_s < max(_SPEED_MIN * cpu_s, _REVIEW_S)
+        self._slow_reviews = self._slow_reviews + 1 if is_slow else 0
+        if self._slow_reviews >= _SLOW_REVIEWS_MAX:
             self.obstacle = usage.cause or "the application is hardly ever idle"

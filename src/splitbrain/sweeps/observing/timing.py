@@ -35,6 +35,7 @@ class Timing:
 
     Attributes:
         is_skipping: whether attempts skip idle time.
+        is_provisional: whether a recording that fails in real time will be repeated with skipping.
         obstacle: why the sweep cannot skip to the horizon, or "".
         work: the possible writes that the programs make in every recording.
         names: the calls that occur in any recording, including its startup.
@@ -52,6 +53,7 @@ class Timing:
     """
 
     is_skipping: bool = False
+    is_provisional: bool = False
     obstacle: str = ""
     work: Counter[Name] = field(default_factory=Counter)
     names: set[Name] = field(default_factory=set)

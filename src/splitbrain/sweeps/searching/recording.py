@@ -33,6 +33,7 @@ from splitbrain.sweeps.calls import (
 )
 from splitbrain.sweeps.observing import passivity
 from splitbrain.sweeps.observing.random_names import rename
+from splitbrain.sweeps.observing.timing import SHORT_HORIZON_S
 from splitbrain.sweeps.observing.traffic import Habits
 from splitbrain.sweeps.planning import decisions, gaps, timers
 from splitbrain.sweeps.planning.leaks import FirstCalls
@@ -250,15 +251,18 @@ class HabitRecorder:
 
     def _record(self, study: Study | None = None) -> Attempts[AttemptTrace | None]:
         """Make an attempt without faults, and return it if it has passed."""
-        trials = self._trials
+        trials, timing = self._trials, self._habits.timing
+        bound_s = self._settings.recovery_s or math.inf
+        may_skip = trials.is_traced and not timing.is_skipping and bound_s > SHORT_HORIZON_S
+        timing.is_provisional = may_skip
         passed = yield from decide(trials, NextAttempt(NO_FAULTS, "recording", study))
-        if self._habits.timing.is_skipping:  # the tracers can no longer be given up
+        timing.is_provisional = False
+        if timing.is_skipping:  # the tracers can no longer be given up
             return passed
         if trials.is_traced and trials.tracer_failures:
             raise _TracerError(trials.tracer_failures.pop().record.text)
         has_waited = trials.findings.failure is not None and trials.findings.failure.waited_s
-        can_skip = trials.is_traced and not self._application.clock.obstacle
-        if has_waited and can_skip and self._settings.recovery_s is None:
+        if has_waited and may_skip and not self._application.clock.obstacle:
             raise _SlowWorkError
         return passed
 
