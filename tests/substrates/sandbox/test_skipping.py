@@ -1,5 +1,6 @@
 """The skipping clock ends every wait at its deadline, and never passes work that is in progress."""
 
+import asyncio
 import os
 import platform
 import shutil
@@ -10,8 +11,10 @@ from pathlib import Path
 
 import pytest
 
+from splitbrain.substrates.clocks import ptrace
 from splitbrain.substrates.sandbox.skipping.service import unsupported
 from splitbrain.substrates.sandbox.skipping.threads import Member, Threads
+from splitbrain.sweeps.applications.application import are_busy
 from tests.substrates.sandbox.machines import run
 
 pytestmark = [
@@ -103,6 +106,16 @@ def test_a_thread_is_not_blocked_while_another_cpu_is_waking_it():
             assert not threads.are_blocked()
             os.write(program.stdin.fileno(), b"b")
         threads.forget(program.pid)
+
+
+def test_a_program_that_waits_for_the_tracer_is_busy():
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as program:
+        ptrace.call(ptrace.SEIZE, program.pid)
+        ptrace.call(ptrace.INTERRUPT, program.pid)
+        os.waitpid(program.pid, 0)
+        is_busy = asyncio.run(are_busy([program.pid]))
+        ptrace.call(ptrace.DETACH, program.pid)
+    assert is_busy
 
 
 SLOW_SERVER = """

@@ -166,7 +166,7 @@ class SweptApplication(Protocol):
         """
 
     async def is_busy(self, nodes: Collection[str]) -> bool:
-        """Return whether any of these nodes is computing, or waits for a CPU or the disk."""
+        """Return whether any of these nodes is computing, or waits for a CPU, disk or tracer."""
 
     async def bypasses(self) -> Collection[Bypass]:
         """Return what containers have sent past the proxy, since the previous call or ``start``."""
@@ -204,7 +204,8 @@ def _is_active(pid: int) -> bool:
         for thread in os.listdir(f"/proc/{pid}/task"):
             with open(f"/proc/{pid}/task/{thread}/stat", "rb") as file:
                 _, _, after_name = file.read().rpartition(b") ")
-            if after_name.startswith((b"R", b"D")):  # runnable, or waiting for the disk
+            # It is runnable, or is waiting for the disk or for the tracer.
+            if after_name.startswith((b"R", b"D", b"t")):
                 return True
     return False
 
