@@ -1,15 +1,20 @@
 """Sweeps of a worker with a lease of five minutes, and the rule for looking ahead."""
 
+import asyncio
 import shutil
 from collections import Counter
+from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from splitbrain.nemesis.triggers.call_points import AFTER, CallPoint, Name
+from splitbrain.substrates.sandbox.messages import ClockUsage
 from splitbrain.substrates.sandbox.skipping.service import unsupported
 from splitbrain.substrates.tools.procfs import find_program
 from splitbrain.sweeps.attempts.pending import bystanders, is_unfinished, reactions_in
+from splitbrain.sweeps.attempts.waiting import AttemptWaits
 from splitbrain.sweeps.calls import Observed
 from splitbrain.sweeps.observing.timing import Timing
 from tests.sweeps.test_sweeps import require
@@ -48,6 +53,7 @@ VERDICTS = {
 @pytest.mark.skipif(not find_program("redis-server"), reason="requires Redis")
 @pytest.mark.skipif(bool(unsupported()), reason="this machine cannot skip idle time")
 @pytest.mark.deep_except("late_duplicate")
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", VERDICTS)
 def test_verdict(name, tmp_path):
     for file in ("leases.py", "leaseholder.py"):
@@ -118,8 +124,32 @@ def test_attempts_share_a_look_ahead_only_if_the_programs_have_gone_through_the_
     assert len(set(others)) == len(others)
 
 
-def test_a_service_with_a_failed_call_is_no_bystander():
-    timing = Timing(silent={"web", "worker"})
-    assert bystanders([TAKE, FINISH], timing) == {"web", "worker"}
-    assert bystanders([write("take", "kill"), TAKE], timing) == {"web"}
-    assert bystanders([write("take", outcome="error"), TAKE], timing) == {"web"}
+def test_a_service_that_may_have_noticed_the_fault_is_no_bystander():
+    timing = Timing(silent={"web", "worker", "queue"})
+    assert bystanders([TAKE, FINISH], timing) == timing.silent
+    later = replace(TAKE, follows_fault=True)
+    for call in (write("take", "kill"), write("take", outcome="error"), later):
+        assert bystanders([call], timing) == {"web"}
+
+
+@pytest.mark.parametrize(
+    ("speeds", "may_give_up", "obstacle"),
+    [([1, 1, 1], True, "busy"), ([1, 1, 100, 1, 1], True, ""), ([1, 1, 1], False, "")],
+)
+def test_only_lasting_slowness_ends_the_skipping(speeds, may_give_up, obstacle, monkeypatch):
+    clock = SimpleNamespace(is_started=True, obstacle="", real_s=0, skipped_s=0)
+    clock.usage = lambda: ClockUsage(clock.skipped_s, clock.real_s, "busy")
+    remaining = iter(speeds)
+
+    async def skip(*_):
+        clock.real_s += 11
+        clock.skipped_s += 11 * next(remaining)
+
+    clock.skip = skip
+    monkeypatch.setattr("splitbrain.sweeps.attempts.waiting.real_time_s", lambda: clock.real_s)
+    waits = AttemptWaits(
+        clock, SimpleNamespace(active_s=0, began_ns=0), may_give_up=may_give_up
+    )
+    for _ in speeds:
+        asyncio.run(waits.wait(5))
+    assert waits.obstacle == obstacle

@@ -61,9 +61,12 @@ def is_unfinished(
 
 
 def bystanders(calls: Sequence[Observed], timing: Timing) -> set[str]:
-    """Return the services that are silent without a fault, and whose calls have all succeeded."""
-    troubled = {call.name.caller for call in calls if call.fault or not is_confirmed(call)}
-    return timing.silent - troubled
+    """Return the services that are silent without a fault, and cannot have noticed this one."""
+    involved = set[str]()
+    for call in calls:
+        if call.fault or call.follows_fault or not is_confirmed(call):
+            involved |= {call.name.caller, call.name.callee}
+    return timing.silent - involved
 
 
 def reactions_in(calls: Sequence[Observed], timing: Timing) -> set[Reaction]:
