@@ -143,7 +143,7 @@ class AttemptTraffic:
         is_inspected: whether the test has made a call since its latest action.
         is_watching: whether all calls are idle, because the test has not begun.
         has_fault: whether a fault has struck.
-        late_callers: the services that have made a call of their own during a long wait.
+        late_callers: the services that have made a call during a long wait, except for a check.
         stage: the number of ``eventually`` checks that have passed.
         active_s: the monotonic time of the latest call that was not idle.
         novel_s: the time of the latest such call that was the first of its kind. While idle calls
