@@ -3,7 +3,6 @@
 import asyncio
 import shutil
 from collections import Counter
-from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -13,7 +12,7 @@ from splitbrain.nemesis.triggers.call_points import AFTER, CallPoint, Name
 from splitbrain.substrates.sandbox.messages import ClockUsage
 from splitbrain.substrates.sandbox.skipping.service import unsupported
 from splitbrain.substrates.tools.procfs import find_program
-from splitbrain.sweeps.attempts.pending import bystanders, is_unfinished, reactions_in
+from splitbrain.sweeps.attempts.pending import is_unfinished, reactions_in
 from splitbrain.sweeps.attempts.waiting import AttemptWaits
 from splitbrain.sweeps.calls import Observed
 from splitbrain.sweeps.observing.timing import Timing
@@ -122,14 +121,6 @@ def test_attempts_share_a_look_ahead_only_if_the_programs_have_gone_through_the_
         reaction(write("finish", "dropped-request", "")),
     ]
     assert len(set(others)) == len(others)
-
-
-def test_a_service_that_may_have_noticed_the_fault_is_no_bystander():
-    timing = Timing(silent={"web", "worker", "queue"})
-    assert bystanders([TAKE, FINISH], timing) == timing.silent
-    later = replace(TAKE, follows_fault=True)
-    for call in (write("take", "kill"), write("take", outcome="error"), later):
-        assert bystanders([call], timing) == {"web"}
 
 
 @pytest.mark.parametrize(

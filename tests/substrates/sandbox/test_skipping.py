@@ -137,22 +137,6 @@ def test_no_time_is_skipped_while_a_program_waits_for_the_test(tmp_path):
     assert output_of(CLIENT, tmp_path, before=SLOW_SERVER, meanwhile=SLOW_REPLY) == "no timeout"
 
 
-TICKS = """
-import time
-time.sleep(3600)
-began_s = time.monotonic()
-for _ in range(100):
-    time.sleep(0.1)
-print(time.monotonic() - began_s)
-"""
-
-
-@pytest.mark.parametrize(("bystander", "least_s"), [("web", 50), ("worker", 10)])
-def test_only_the_ticks_of_a_bystander_are_late(bystander, least_s, tmp_path):
-    meanwhile = f"connection.send(SKIP.pack(2**62, 500_000_000) + b'{bystander}')"
-    assert least_s <= float(output_of(TICKS, tmp_path, meanwhile=meanwhile)) < 2 * least_s
-
-
 AGES = """
 import os, time
 from pathlib import Path

@@ -28,7 +28,6 @@ Their threads and processes inherit that, which distinguishes them from those of
 SKIP: Final = struct.Struct("qq")
 """A request to skip: the monotonic time at which to stop, and the slack of tickers, in nanoseconds.
 
-The names of the programs that also count as tickers follow, separated by spaces.
 The supervisor responds with a byte at that time. The time 0 ends a skip.
 """
 _DESCRIPTORS_MAX: Final = 16

@@ -10,7 +10,6 @@ import contextlib
 import os
 import socket
 import time
-from collections.abc import Collection
 from typing import Final
 
 from splitbrain.substrates.sandbox import inside
@@ -75,17 +74,16 @@ class SharedClock:
         if not connection.recv(1):
             asyncio.get_running_loop().remove_reader(connection)
 
-    async def skip(self, seconds: float, slack_s: float, bystanders: Collection[str]) -> None:
+    async def skip(self, seconds: float, slack_s: float) -> None:
         """Wait that long, or until ``hold``. Only one task may do so at a time.
 
         Args:
-            slack_s: how late the ticks of Redis and of these services may be.
+            slack_s: how late the ticks of Redis may be.
         """
         assert self._connection is not None
         until_s = time.monotonic() + seconds
         self._interruption.clear()
-        times = SKIP.pack(round(until_s * 1e9) + 1000, round(slack_s * 1e9))
-        self._connection.send(times + " ".join(bystanders).encode())
+        self._connection.send(SKIP.pack(round(until_s * 1e9) + 1000, round(slack_s * 1e9)))
         try:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout_at(until_s):

@@ -186,7 +186,6 @@ class SweepAttempt:
             history=self.history,
             observer=self.observer,
         )
-        self.waits.bystanders = self.horizon.bystanders
         self.quiet = Quiet(
             application,
             settings,

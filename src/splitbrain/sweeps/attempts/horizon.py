@@ -139,14 +139,6 @@ class Horizon:
         service_of, passive = self._traffic.service_of, self._application.passive
         return any(service_of[node] not in passive for node in self._application.programs)
 
-    def bystanders(self) -> set[str]:
-        """Return the services that hold no lease, and have had no reason to set a timer."""
-        request, traffic = self._request, self._traffic
-        if request.is_repetition or request.look_ahead_s or self._faults.servers.restarted:
-            return set()
-        calls = [*traffic.startup_calls, *traffic.calls]
-        return pending.bystanders(calls, self._timing) - traffic.late_callers
-
     def is_last_check(self) -> bool:
         """A test may omit checks after an action has failed."""
         traffic, acknowledged = self._traffic, self._history.acknowledged
@@ -308,8 +300,6 @@ class Horizon:
             return
         late = set(traffic.calls[self._first_late_call :])
         self._timing.routines |= {call.kind for call in late}
-        services = {traffic.service_of[node] for node in self._application.programs}
-        self._timing.silent = services - traffic.late_callers
         writes = {call.name for call in late if call.has_effect}
         self._timing.late_writes |= writes - self._timing.names
         self._learn_periodic_writes(traffic.calls[self._first_late_call :])

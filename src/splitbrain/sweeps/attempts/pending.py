@@ -60,15 +60,6 @@ def is_unfinished(
     return bool(undone)
 
 
-def bystanders(calls: Sequence[Observed], timing: Timing) -> set[str]:
-    """Return the services that are silent without a fault, and cannot have noticed this one."""
-    involved = set[str]()
-    for call in calls:
-        if call.fault or call.follows_fault or not is_confirmed(call):
-            involved |= {call.name.caller, call.name.callee}
-    return timing.silent - involved
-
-
 def reactions_in(calls: Sequence[Observed], timing: Timing) -> set[Reaction]:
     """Each may have set a timer, in a stored value or in memory. Only waiting shows that."""
     reactions = set[Reaction]()

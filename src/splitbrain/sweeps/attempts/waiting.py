@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from typing import Final
 
 from splitbrain.substrates.sandbox.messages import ClockUsage
@@ -20,7 +20,7 @@ RECHECK_S: Final = 0.25
 _STEP_S: Final = 5.0
 """The longest skip after which the sweep looks at the application again."""
 _SLACK_SHARE, _SLACK_MAX_S = 0.01, 0.5
-"""A tick may be late by this share of the time since the application has last worked."""
+"""The ticks of Redis may be late by this share of the time since the application has last worked."""
 _REVIEW_S: Final = 10.0
 _SPEED_MIN: Final = 10.0
 """The seconds that must pass for each second of CPU time, which does not depend on the load."""
@@ -37,7 +37,6 @@ class AttemptWaits:
 
     Attributes:
         is_blocked: returns whether a fault or a restart requires real time.
-        bystanders: returns the services whose ticks may be late, like those of Redis.
         obstacle: why the attempt has given skipping up, or "".
     """
 
@@ -48,7 +47,6 @@ class AttemptWaits:
         self._may_give_up = may_give_up
         self._traffic = traffic
         self.is_blocked: Callable[[], bool] = lambda: False
-        self.bystanders: Callable[[], Collection[str]] = tuple
         self.obstacle = ""
         self._is_waiting = False
         self._waited_s = 0.0
@@ -88,11 +86,10 @@ class AttemptWaits:
     async def _skip(self, seconds: float) -> None:
         self._usage = self._usage or self._clock.usage()
         silent_s = time.monotonic() - max(self._traffic.active_s, self._traffic.began_ns / 1e9)
-        slack_s = min(_SLACK_SHARE * silent_s, _SLACK_MAX_S)
         began_s = real_time_s()
         self._is_waiting = True
         try:
-            await self._clock.skip(seconds, slack_s, self.bystanders())
+            await self._clock.skip(seconds, min(_SLACK_SHARE * silent_s, _SLACK_MAX_S))
         finally:
             self._is_waiting = False
             self._waited_s = real_time_s()

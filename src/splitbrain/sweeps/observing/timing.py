@@ -43,7 +43,6 @@ class Timing:
         lasting_checks: the numbers of the earlier checks that still pass when the last one does.
         routines: the kinds of calls that programs make long after the test, such as heartbeats.
         late_writes: the writes among them that no other recording has.
-        silent: the services of programs that make no call at all long after the test.
         holds_s: for how long after the first action the checks are known to pass.
         expiry: how they have failed after that time, if they have.
         expired_s: when that failure was seen.
@@ -61,7 +60,6 @@ class Timing:
     lasting_checks: set[int] = field(default_factory=set)
     routines: set[tuple[Name, str]] = field(default_factory=set)
     late_writes: set[Name] = field(default_factory=set)
-    silent: set[str] = field(default_factory=set)
     holds_s: float = math.inf
     expiry: str = ""
     expired_s: float = 0.0

@@ -143,7 +143,6 @@ class AttemptTraffic:
         is_inspected: whether the test has made a call since its latest action.
         is_watching: whether all calls are idle, because the test has not begun.
         has_fault: whether a fault has struck.
-        late_callers: the services that have made a call during a long wait, except for a check.
         stage: the number of ``eventually`` checks that have passed.
         active_s: the monotonic time of the latest call that was not idle.
         novel_s: the time of the latest such call that was the first of its kind. While idle calls
@@ -180,7 +179,6 @@ class AttemptTraffic:
         self.is_inspected = False
         self.is_watching = False
         self.has_fault = False
-        self.late_callers: set[str] = set()
         self.actions = 0
         self.stage = 0
         self.armed_s = 0.0
@@ -263,8 +261,6 @@ class AttemptTraffic:
         )
         if call.is_observer:
             self.is_inspected = True
-        elif self._is_in_long_wait:
-            self.late_callers.add(name.caller)
         if self._is_in_long_wait and self._may_be_routine(call):
             call.is_idle = call.is_poll = True
             self._unlisted.add(call)

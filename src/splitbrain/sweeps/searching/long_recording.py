@@ -79,8 +79,6 @@ def record_long(trials: SweepTrials, least_s: float = 0.0) -> Attempts[bool]:
     else:
         timing.obstacle = trace.clock_obstacle
     timing.look_ahead_s = 0.0 if timing.obstacle else real_time_s() - began_s
-    if timing.obstacle:
-        timing.silent.clear()
     if timing.obstacle and not timing.expiry:
         timing.holds_s = math.inf
     if not timing.expiry:

@@ -13,7 +13,7 @@ import os
 import signal
 import struct
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -50,7 +50,7 @@ class _Wait:
         due_ns: is infinite once the thread has been interrupted for its timeout.
         is_ours: whether the kernel would end it too late.
         length_ns: its timeout.
-        tick_ns: for a wait so short that a ticker may be late with it, its own deadline.
+        tick_ns: for a wait that may be late, its own deadline.
         is_resumed: whether the thread is about to repeat it, without having noticed an interruption.
         delay_ns: how much later to look again, if the thread is running at the deadline.
         switches: for the timeout of a socket, how often the thread had blocked.
@@ -95,7 +95,6 @@ class Clock:
         """No deadline that the kernel would miss is earlier."""
         self._until_ns = 0
         self._slack_ns = 0
-        self._bystanders: Collection[str] = ()
         self._on_arrival: Callable[[], object] = lambda: None
         self._nap_ns = _FIRST_NAP_NS
         self._has_woken = False
@@ -238,7 +237,7 @@ class Clock:
         is_ours = is_absolute and bool(self._offset_ns)
         length_ns = due_ns - self.now_ns() if is_absolute else timeout.value_ns
         wait = _Wait(thread, number, arguments, key, due_ns, length_ns, is_ours)
-        if thread.member.role in ("ticker", "program") and length_ns <= _TICK_NS:
+        if thread.member.role == "ticker" and length_ns <= _TICK_NS:
             wait.tick_ns = due_ns
         self._keep(wait)
 
@@ -281,20 +280,12 @@ class Clock:
 
     # --- time -------------------------------------------------------------------------------------
 
-    def skip(
-        self,
-        until_ns: int,
-        slack_ns: int,
-        bystanders: Collection[str],
-        on_arrival: Callable[[], object],
-    ) -> None:
+    def skip(self, until_ns: int, slack_ns: int, on_arrival: Callable[[], object]) -> None:
         """Skip idle time until then, in place of any earlier request. 0 holds the clock.
 
         Args:
             slack_ns: how late the tickers may be.
-            bystanders: the programs that count as tickers during this skip.
         """
-        self._bystanders = bystanders
         self._until_ns, self._slack_ns, self._on_arrival = until_ns, slack_ns, on_arrival
         self._nap_ns = _FIRST_NAP_NS
 
@@ -377,8 +368,7 @@ class Clock:
         )
         latest_ns = min(timeouts_ns, default=math.inf) - _HEAD_START_NS
         for wait in self._waits.values():
-            member = wait.thread.member
-            if wait.tick_ns and (member.role == "ticker" or member.name in self._bystanders):
+            if wait.tick_ns:
                 wait.due_ns = max(wait.tick_ns, min(wait.tick_ns + self._slack_ns, latest_ns))
 
     def _jump(self) -> None:

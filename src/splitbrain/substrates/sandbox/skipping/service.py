@@ -22,7 +22,6 @@ from splitbrain.substrates.sandbox.tracer import Tracer
 
 _PR_SET_TIMERSLACK: Final = 29
 _TIMER_SLACK_NS: Final = 1000
-_MESSAGE_BYTES_MAX: Final = 1 << 16
 
 
 class Share:
@@ -125,9 +124,9 @@ class Skipping:
 
         message = b""
         with contextlib.suppress(ConnectionError):
-            message = connection.recv(_MESSAGE_BYTES_MAX)
+            message = connection.recv(SKIP.size)
         if not message:
             self._selector.unregister(connection)
             connection.close()
-        until_ns, slack_ns = SKIP.unpack_from(message) if message else (0, 0)
-        self.clock.skip(until_ns, slack_ns, message[SKIP.size :].decode().split(), respond)
+        until_ns, slack_ns = SKIP.unpack(message) if message else (0, 0)
+        self.clock.skip(until_ns, slack_ns, respond)
