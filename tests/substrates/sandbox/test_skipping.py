@@ -30,7 +30,7 @@ proxy = subprocess.Popen(["cat"], stdin=subprocess.PIPE)
 connection, other_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
 assert not sandbox.start_clock(proxy.pid, other_end)
 {before}
-prefix = sandbox.tracing_prefix("web", None, "program", is_keeper=False)
+prefix = sandbox.tracing_prefix("web", None, "{role}", is_keeper=False)
 program = subprocess.Popen([*prefix, *{argv}], stdout=subprocess.PIPE, text=True)
 connection.send(SKIP.pack(2**62, 0))
 {meanwhile}
@@ -38,20 +38,24 @@ result = program.stdout.read()
 """
 
 
-def output_of(program, tmp_path, *, before="", meanwhile="", machine="namespaces"):
+def output_of(
+    program, tmp_path, *, before="", meanwhile="", machine="namespaces", role="program"
+):
     """Run a command or a program in Python, and skip all idle time until it exits."""
     argv = [sys.executable, "-S", "-c", program] if isinstance(program, str) else program
-    code = SKIP.format(argv=argv, before=before, meanwhile=meanwhile)
+    code = SKIP.format(argv=argv, before=before, meanwhile=meanwhile, role=role)
     return run(code, tmp_path, machine)[0].strip()
 
 
 @pytest.mark.skipif(not shutil.which("cc"), reason="requires a C compiler")
-@pytest.mark.parametrize("machine", ["namespaces", "no-namespaces"])
-def test_each_kind_of_wait_takes_exactly_its_time(machine, tmp_path):
+@pytest.mark.parametrize(
+    ("machine", "role"), [("namespaces", "program"), ("no-namespaces", "server")]
+)
+def test_each_kind_of_wait_takes_exactly_its_time(machine, role, tmp_path):
     program = tmp_path / "waits"
     subprocess.run(["cc", "-o", program, Path(__file__).with_name("waits.c")], check=True)
     command = ["sh", "-c", f"{program}; echo $?"]
-    assert output_of(command, tmp_path, machine=machine) == "0"
+    assert output_of(command, tmp_path, machine=machine, role=role) == "0"
 
 
 EXCHANGES = """
@@ -135,6 +139,36 @@ print(socket.create_connection(("127.0.0.1", int(os.environ["PORT"])), timeout=3
 
 def test_no_time_is_skipped_while_a_program_waits_for_the_test(tmp_path):
     assert output_of(CLIENT, tmp_path, before=SLOW_SERVER, meanwhile=SLOW_REPLY) == "no timeout"
+
+
+ECHO_SERVER = """
+from splitbrain.substrates.sandbox.messages import CALLER
+echo = '''
+import socket
+listener = socket.create_server(("127.0.0.1", 0))
+print(listener.getsockname()[1], flush=True)
+peer, _ = listener.accept()
+while peer.recv(1):
+    sum(range(200_000))
+    peer.send(b"a")
+'''
+prefix = sandbox.tracing_prefix("db", None, "server", is_keeper=False)
+os.environ[CALLER] = "db"
+server = subprocess.Popen([*prefix, sys.executable, "-Sc", echo], stdout=subprocess.PIPE, text=True)
+os.environ.update({CALLER: "web", "PORT": server.stdout.readline()})
+"""
+ECHO_CLIENT = """
+import os, socket
+client = socket.create_connection(("127.0.0.1", int(os.environ["PORT"])), timeout=30)
+for _ in range(100):
+    client.send(b"a")
+    client.recv(1)
+print("no timeout")
+"""
+
+
+def test_no_time_is_skipped_while_a_server_works_on_a_call_that_bypassed_the_proxy(tmp_path):
+    assert output_of(ECHO_CLIENT, tmp_path, before=ECHO_SERVER) == "no timeout"
 
 
 AGES = """

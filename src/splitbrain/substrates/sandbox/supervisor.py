@@ -231,6 +231,8 @@ class _Supervisor:
         self.record(Event("unwritable", caller, path, route, program))
 
     def record(self, event: Event) -> None:
+        if event.kind == "direct":
+            self._skipping.on_direct_call(event.caller, event.callee)
         if event.kind != "nowhere":
             self._events[event if event.caller == CLIENT else event._replace(socket=0)] = None
 

@@ -31,12 +31,13 @@ _FUTEX_COMMAND, _FUTEX_WAIT, _FUTEX_LOCK_PI, _FUTEX_REALTIME = 0x7F, 0, 6, 0x100
 _MILLISECONDS, _MICROSECONDS, _NANOSECONDS = 10**6, 10**3, 1
 _FOREVER_NS: Final = 365 * 86_400 * BILLION
 
-Role = Literal["test", "program", "server", "ticker"]
+Role = Literal["test", "proxy", "program", "server", "ticker"]
 """How a process takes part.
 
 The waits of the ``test`` last as long as they would without skipping, so that its time limits are
 real ones. A ``ticker`` is a server whose short waits only poll its own state, and may be late.
 """
+SERVERS: Final = ("server", "ticker")
 
 
 class _Waiting(NamedTuple):

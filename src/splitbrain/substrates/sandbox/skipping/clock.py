@@ -159,6 +159,10 @@ class Clock:
         if thread is not None and thread.member.role != "test":
             self._connections.add(thread, descriptor, outside)
 
+    def note_bypass(self) -> None:
+        """A program and a server communicate without the proxy."""
+        self._threads.has_bypass = True
+
     # --- stops ------------------------------------------------------------------------------------
 
     def follows(self, tid: int) -> bool:
@@ -395,7 +399,9 @@ class Clock:
             page.publish(table)
 
     def _fire(self, now_ns: int) -> None:
-        self._timers.fire(now_ns)
+        if self._timers.next_ns <= now_ns:
+            self._threads.examine_all()
+            self._timers.fire(now_ns)
         next_ns = self._timers.next_ns
         for wait in [wait for wait in self._waits.values() if wait.is_ours]:
             if wait.due_ns <= now_ns:
@@ -406,6 +412,7 @@ class Clock:
     def _interrupt(self, wait: _Wait, now_ns: int) -> None:
         """A running thread may be in another call, which an interruption could cut short."""
         thread = wait.thread
+        thread.process.examined_ns = -1
         wait.due_ns, wait.tick_ns = math.inf, 0
         with contextlib.suppress(OSError):
             line = thread.read_call()

@@ -77,6 +77,7 @@ class Skipping:
         self._tracer = tracer
         self._selector = selector
         self._clock: Clock | None = None
+        self._roles: dict[str, calls.Role] = {}
 
     @property
     def clock(self) -> Clock:
@@ -92,7 +93,13 @@ class Skipping:
         return unsupported() or self.clock.obstacle
 
     def share(self, name: str, role: calls.Role) -> Share | None:
+        self._roles[name] = role
         return None if unsupported() else Share(self.clock, Member(name, role))
+
+    def on_direct_call(self, caller: str, callee: str) -> None:
+        roles = {self._roles.get(caller), self._roles.get(callee)}
+        if self._clock and "program" in roles and roles.intersection(calls.SERVERS):
+            self._clock.note_bypass()
 
     def step(self) -> float:
         """Return when to call this again, at the latest."""
@@ -105,7 +112,7 @@ class Skipping:
     def start(self, test: int, proxy: int, descriptor: int) -> str:
         """Make two running processes use the shared clock, and accept skips. Return any obstacle."""
         connection = socket.socket(fileno=descriptor)
-        members = {proxy: Member("the proxy", "server"), test: Member("the test", "test")}
+        members = {proxy: Member("the proxy", "proxy"), test: Member("the test", "test")}
         for pid, member in members.items():
             if not self.obstacle:
                 share = Share(self.clock, member)
