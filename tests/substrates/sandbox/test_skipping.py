@@ -158,9 +158,10 @@ server = subprocess.Popen([*prefix, sys.executable, "-Sc", echo], stdout=subproc
 os.environ.update({CALLER: "web", "PORT": server.stdout.readline()})
 """
 ECHO_CLIENT = """
-import os, socket
+import os, socket, time
 client = socket.create_connection(("127.0.0.1", int(os.environ["PORT"])), timeout=30)
 for _ in range(100):
+    time.sleep(1)
     client.send(b"a")
     client.recv(1)
 print("no timeout")
@@ -169,6 +170,23 @@ print("no timeout")
 
 def test_no_time_is_skipped_while_a_server_works_on_a_call_that_bypassed_the_proxy(tmp_path):
     assert output_of(ECHO_CLIENT, tmp_path, before=ECHO_SERVER) == "no timeout"
+
+
+WORKS_AFTER_A_TIMER = """
+import ctypes, os, struct, threading, time
+libc = ctypes.CDLL(None)
+timer, began_s = libc.timerfd_create(time.CLOCK_MONOTONIC, 0), time.monotonic()
+for _ in range(50):
+    libc.timerfd_settime(timer, 0, struct.pack("4q", 0, 0, 60, 0), None)
+    threading.Timer(1, int).start()  # the thread that has waited last is always examined
+    os.read(timer, 8)
+    sum(range(200_000))
+print(int(time.monotonic() - began_s) // 60)
+"""
+
+
+def test_no_time_is_skipped_while_a_server_works_after_its_timer(tmp_path):
+    assert output_of(WORKS_AFTER_A_TIMER, tmp_path, role="server") == "50"
 
 
 AGES = """
