@@ -88,6 +88,21 @@ def test_no_time_is_skipped_while_the_kernel_delivers(program, tmp_path):
     assert output_of(program, tmp_path) == "no timeout"
 
 
+CLOSE_DEADLINES = """
+import threading, time
+def measure(seconds):
+    began_s = time.monotonic()
+    time.sleep(seconds)
+    print(round(time.monotonic() - began_s, -1))
+threading.Thread(target=measure, args=[3600]).start()
+measure(3620)
+"""
+
+
+def test_a_long_wait_is_not_merged_with_one_that_ends_seconds_later(tmp_path):
+    assert output_of(CLOSE_DEADLINES, tmp_path).split() == ["3600.0", "3620.0"]
+
+
 SPINS_BETWEEN_TWO_BYTES = """
 import os, select
 while os.read(0, 1):

@@ -1,7 +1,7 @@
 """Keeps the offset of the clock, and ends each wait at its deadline.
 
 While a skip is requested and all threads are blocked, the clock moves to the earliest deadline. It
-never passes one, because a larger step would expire healthy leases.
+passes none by more than a scheduler might, because a larger step would expire healthy leases.
 """
 
 from __future__ import annotations
@@ -34,6 +34,8 @@ _TICK_NS: Final = 150_000_000
 """The longest wait of a ticker that may be late."""
 _TIMEOUT_NS, _HEAD_START_NS = BILLION, 5_000_000
 """A late tick precedes the end of so long a wait by so much, since its reply may prevent a timeout."""
+_LATENESS_DIVISOR, _LATENESS_MAX_NS = 100, 10_000_000
+"""A wait may be late by this part of its length, so that a pool's threads wake in a single step."""
 _FIRST_NAP_NS, _LONGEST_NAP_NS = 30_000, 2_000_000
 _WAKING_NS: Final = 250_000
 """A thread that has been woken usually stops again sooner than this, so no scan is needed."""
@@ -67,6 +69,10 @@ class _Wait:
     is_resumed: bool = False
     delay_ns: int = _FIRST_NAP_NS
     switches: str = ""
+
+    @property
+    def latest_ns(self) -> float:
+        return self.due_ns + min(self.length_ns // _LATENESS_DIVISOR, _LATENESS_MAX_NS)
 
 
 class Clock:
@@ -375,13 +381,16 @@ class Clock:
             if wait.tick_ns:
                 wait.due_ns = max(wait.tick_ns, min(wait.tick_ns + self._slack_ns, latest_ns))
 
+    def _target_ns(self) -> float:
+        """Return the earliest deadline, or the last of those that closely follow it."""
+        waits = [wait for wait in self._waits.values() if wait.thread.member.role != "test"]
+        latest_ns = min((wait.latest_ns for wait in waits), default=math.inf)
+        merged_ns = [wait.due_ns for wait in waits if wait.due_ns <= latest_ns]
+        return min(self._until_ns, self._timers.next_ns, max(merged_ns, default=latest_ns))
+
     def _jump(self) -> None:
         self._delay_ticks()
-        deadlines_ns = [
-            wait.due_ns for wait in self._waits.values() if wait.thread.member.role != "test"
-        ]
-        target_ns = min(self._until_ns, self._timers.next_ns, *deadlines_ns)
-        step_ns = max(0, int(target_ns) - self.now_ns())
+        step_ns = max(0, int(self._target_ns()) - self.now_ns())
         self._offset_ns += step_ns
         self._wall_offset_ns += step_ns
         self._file_times.note(self._wall_offset_ns)
