@@ -28,6 +28,7 @@ SETUP = [
 ]
 POSTGRES = sb.Stack({"db": sb.Service("postgres", setup=SETUP)})
 VANISHING, FLAKY, ERRATIC, LEAKING, RARE = (itertools.count(1) for _ in range(5))
+EXECUTED_SCRIPTS = set()
 
 
 def shop(bug, *names):
@@ -149,6 +150,22 @@ def test_one_error(sweep, cache):
 def test_leaked_state(sweep, cache):
     keys = ["a", "b"] if next(LEAKING) == 1 else ["a"]
     sweep.act(lambda: [cache.incr(key) for key in keys])
+
+
+def increment_after_a_first_script(sweep, cache, script):
+    scripts = [] if script in EXECUTED_SCRIPTS else [script]
+    EXECUTED_SCRIPTS.add(script)
+    sweep.act(lambda: ([cache.eval(each, 0) for each in scripts], cache.incr("a")))
+
+
+@pytest.mark.sweep(REDIS, faults=["lost-reply"])
+def test_probing_script(sweep, cache):
+    increment_after_a_first_script(sweep, cache, "return 1")
+
+
+@pytest.mark.sweep(REDIS, faults=["lost-reply"])
+def test_leaked_script(sweep, cache):
+    increment_after_a_first_script(sweep, cache, "return redis.call('incr', 'b')")
 
 
 @pytest.mark.sweep(REDIS, faults=["lost-reply"])

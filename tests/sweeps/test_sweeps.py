@@ -81,6 +81,8 @@ def test_each_kind_of_verdict_under_xdist(project):
         "only_asserts_in_action": "VALID: .*unchecked +an assertion .*warning +the test has no check",
         "one_error": "VALID: .*warning +1 attempt ended with an error",
         "leaked_state": "failure UNKNOWN: only the first attempt made .* INCRBY b, so state",
+        "probing_script": "VALID: ",
+        "leaked_script": "failure UNKNOWN: only the first attempt made .* EVAL, so state",
         "rare_write": "failure UNKNOWN: the call client->cache INCRBY b may write, but got no",
         "write_after_the_action": "failure UNKNOWN: the test's process made .* INCRBY b after",
         "excluded": "VALID: .*1 call .* exclude selects.*no call matched exclude 'client->db'",
