@@ -150,6 +150,19 @@ def test_a_chain_of_short_lived_forks_is_caught(parent_cgroup) -> None:
         assert tree.kill() == ()
 
 
+def test_a_scan_finds_the_successor_of_a_listed_process_that_has_exited(monkeypatch) -> None:
+    with subprocess.Popen(["true"]) as predecessor:
+        outdated = [[str(predecessor.pid)]]
+    listdir, own = os.listdir, procfs.read_process(os.getpid())
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as successor:
+        tree = ProcessTree(own.pid, own.start, "")
+        with monkeypatch.context() as patch:
+            patch.setattr(
+                os, "listdir", lambda path: outdated.pop() if outdated else listdir(path)
+            )
+            assert successor.pid in [process.pid for process in tree.members()]
+
+
 def test_a_cgroup_tracks_processes_after_the_keeper_is_killed(
     elusive_tree, parent_cgroup
 ) -> None:

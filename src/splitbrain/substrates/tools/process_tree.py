@@ -45,6 +45,7 @@ _KILL_S = 10.0
 _POLL_S = 0.002
 _EXIT_GRACE_S = 0.05
 _QUIET_CHECKS = 2
+_LISTINGS_MAX = 10
 
 
 class TreeState(NamedTuple):
@@ -222,15 +223,21 @@ def _descendants(
 
     ``visit`` is called for each direct child as soon as it is found, because a process that only
     forks its successor may exit before the scan ends. For the same reason, the newest processes are
-    scanned first.
+    scanned first. If one has exited since it was listed, its successor is in the next listing.
     """
     processes: dict[int, procfs.Process] = {}
-    for pid in sorted(map(int, filter(str.isdigit, os.listdir("/proc"))), reverse=True):
-        process = procfs.read_process(pid)
-        if process is not None and process.alive:
-            processes[pid] = process
-            if process.parent == root:
-                visit(process)
+    seen: set[int] = set()
+    for _ in range(_LISTINGS_MAX):
+        listed = set(map(int, filter(str.isdigit, os.listdir("/proc")))) - seen
+        seen |= listed
+        for pid in sorted(listed, reverse=True):
+            process = procfs.read_process(pid)
+            if process is not None and process.alive:
+                processes[pid] = process
+                if process.parent == root:
+                    visit(process)
+        if listed <= processes.keys():
+            break
     children: dict[int, list[procfs.Process]] = {}
     for process in processes.values():
         if process.parent and process.parent not in processes:
