@@ -1,7 +1,7 @@
 """The threads that share the clock, and the decision whether all of them are blocked.
 
 Reading a thread's state is the main cost of a step, so it is omitted if nothing can have woken the
-thread. A process has *rested* if it has not run since all of its threads were last seen sleeping:
+thread. The CPU times show which processes have run since the last scan, and these rules give the rest:
 
 - A wait for a private futex is ended by its own process. A signal goes to the main thread.
 - A server hears only from servers, the proxy and the test, unless a program bypasses the proxy.
