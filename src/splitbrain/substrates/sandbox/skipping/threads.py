@@ -69,7 +69,7 @@ class Thread:
 
     Attributes:
         line: its entry in ``/proc`` when it was last seen blocked.
-        awaits_sibling: whether only a thread of its own process could end that call.
+        awaits_sibling: whether it was then waiting for another thread of the same process.
     """
 
     def __init__(self, tid: int, process: Process, member: Member) -> None:
