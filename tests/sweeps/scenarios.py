@@ -165,7 +165,7 @@ def test_probing_script(sweep, cache):
 
 @pytest.mark.sweep(REDIS, faults=["lost-reply"])
 def test_leaked_script(sweep, cache):
-    increment_after_a_first_script(sweep, cache, "return redis.call('incr', 'b')")
+    increment_after_a_first_script(sweep, cache, "return redis.call('incr', 'a')")
 
 
 @pytest.mark.sweep(REDIS, faults=["lost-reply"])

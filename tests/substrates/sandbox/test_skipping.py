@@ -89,18 +89,20 @@ def test_no_time_is_skipped_while_the_kernel_delivers(program, tmp_path):
 
 
 CLOSE_DEADLINES = """
-import threading, time
-def measure(seconds):
-    began_s = time.monotonic()
-    time.sleep(seconds)
-    print(round(time.monotonic() - began_s, -1))
-threading.Thread(target=measure, args=[3600]).start()
-measure(3620)
+import ctypes, struct, threading, time
+due_ns = time.monotonic_ns() + 3600 * 10**9
+def sleep(later_ns):
+    deadline = struct.pack("2q", *divmod(due_ns + later_ns, 10**9))
+    ctypes.CDLL(None).clock_nanosleep(time.CLOCK_MONOTONIC, 1, deadline, None)
+for later_ns in 9 * 10**6, 20 * 10**9:
+    threading.Thread(target=sleep, args=[later_ns]).start()
+sleep(0)
+print((time.monotonic_ns() - due_ns) / 10**9)
 """
 
 
-def test_a_long_wait_is_not_merged_with_one_that_ends_seconds_later(tmp_path):
-    assert output_of(CLOSE_DEADLINES, tmp_path).split() == ["3600.0", "3620.0"]
+def test_a_wait_is_merged_with_a_close_one_but_not_with_one_that_ends_seconds_later(tmp_path):
+    assert 0.009 <= float(output_of(CLOSE_DEADLINES, tmp_path)) < 20
 
 
 SPINS_BETWEEN_TWO_BYTES = """

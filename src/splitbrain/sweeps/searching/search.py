@@ -10,16 +10,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
 from splitbrain.checkers.runs.attempts import NO_EFFECT
 from splitbrain.results.text import plural
 from splitbrain.results.verdict_layout import Label
-from splitbrain.substrates.proxy.protocols.redis_commands import SCRIPTS
 from splitbrain.sweeps.attempts.request import NextAttempt
-from splitbrain.sweeps.calls import CLIENT, NO_FAULTS, AttemptSchedule, Observed
+from splitbrain.sweeps.calls import CLIENT, AttemptSchedule, Observed
 from splitbrain.sweeps.planning import gaps
 from splitbrain.sweeps.planning.findings import Finished
 from splitbrain.sweeps.planning.treatments import Treatment
@@ -32,7 +31,6 @@ from splitbrain.sweeps.searching.recording import HabitRecorder
 from splitbrain.sweeps.searching.time_limit import grace_s
 from splitbrain.sweeps.searching.trials import Attempts, SweepOutOfTime, SweepTrials
 from splitbrain.sweeps.settings import ENDLESS
-from splitbrain.sweeps.states.changes import StateChange
 from splitbrain.sweeps.states.starter import Language
 
 _NO_APPLICABLE_FAULT: Final = Reason(
@@ -179,12 +177,8 @@ class SweepSearch:
 
     def _leaked_writes(self) -> list[Observed]:
         assert self._trials.first_calls is not None
-        changes = [each.change for each in self._trials.outcomes if each.schedule == NO_FAULTS]
-        return [
-            call
-            for call in self._trials.first_calls.leaked()
-            if not (self._plan.scope_reason(call) or _is_probe(call, changes))
-        ]
+        leaked = self._trials.first_calls.leaked()
+        return [call for call in leaked if not self._plan.scope_reason(call)]
 
     def _outside_databases(self) -> list[Observed]:
         entries = self._plan.ledger.entries
@@ -247,21 +241,3 @@ class SweepSearch:
         ledger.tally(
             (call, Treatment.FIRST_ATTEMPT) for call in surplus if not plan.scope_reason(call)
         )
-
-
-def _is_probe(call: Observed, changes: Sequence[StateChange]) -> bool:
-    """Whether a call of the first attempt is a script that only examines Redis, as Dramatiq's does.
-
-    It must name no key, and that attempt must have changed no more keys than the later ones.
-
-    Args:
-        changes: those of the attempts without faults, if the data was read.
-    """
-    server = call.name.callee
-    if call.protocol != "redis" or call.name.signature not in SCRIPTS or len(changes) < 2:
-        return False
-    first, *later = changes
-    if server in first.unread:
-        return False
-    usual = {name for change in later for name in change.tables}
-    return all(name in usual for name in first.tables if name.service == server)

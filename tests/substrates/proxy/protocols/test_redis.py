@@ -56,7 +56,8 @@ def test_commands_pipelines_and_transactions(tap, client):
     client.brpop(["mail", "jobs"], 0.01)
     client.brpop(["jobs", "mail"], 0.01)
     client.hgetall("cart")
-    client.register_script("return ARGV[1]")(["lock:9"], [SECRET])
+    client.register_script("return redis.call('SET', KEYS[1], ARGV[1])")(["lock:9"], [SECRET])
+    client.register_script("return 1")()
     assert client.set("large", SECRET * 500_000, nx=True)
     assert len(client.get("large")) == 3_000_000
     assert tap.take() == [
@@ -69,6 +70,9 @@ def test_commands_pipelines_and_transactions(tap, client):
         "EVALSHA lock:? -> error",
         "SCRIPT LOAD -> data",
         "EVALSHA lock:? -> data, writes",
+        "EVALSHA -> error",
+        "SCRIPT LOAD -> data",
+        "EVALSHA -> data",
         "SET large -> data, writes",
         "GET large -> data",
     ]
@@ -139,6 +143,7 @@ def test_every_change_passes_through_a_possible_write(tap, client, direct):
         "HSET h a 1, HSET h a 2, HINCRBY h b 0",
         "RPUSH l 0 1, SORT l STORE m, LPOP l",
         "EVAL redis.call('INCR','c');error('no') 0",
+        "EVAL _G['re'..'dis'].call('INCR','c') 0",
         "MULTI, DEL missing, SET d 1 GET, EXEC",
         "CONFIG SET lua-time-limit 4000",
         "MULTI, CONFIG SET lua-time-limit 5000, EXEC",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 from collections import deque
 from collections.abc import Iterable
@@ -71,12 +72,14 @@ class _Command:
     Attributes:
         arguments: the beginnings of its first arguments.
         count: the number of all its arguments.
+        pure_script: the Lua script that it runs or loads, if that cannot reach any data.
     """
 
     name: str
     arguments: list[bytes]
     count: int
     content: bytes | None
+    pure_script: bytes = b""
 
     def is_conditional(self) -> bool:
         """Return whether an empty reply means that nothing was written."""
@@ -144,6 +147,7 @@ class Redis:
         self._reply_mode = b"ON"
         self._is_monitor = False
         self._errors = redis_errors.RedisErrors()
+        self._pure_hashes: set[bytes] = set()
         self._subscribed: dict[bool, bool] = {}
         """Whether a RESP2 client has subscriptions to shard channels (True) and to others (False)."""
 
@@ -200,10 +204,18 @@ class Redis:
         if self._queued is not None:
             self._queued.add(command, signature)
             return _Request(_QUEUED)
-        writes = commands.may_write(name, arguments)
+        if name == "SCRIPT" and command.pure_script:
+            digest = hashlib.sha1(command.pure_script, usedforsecurity=False)
+            self._pure_hashes.add(digest.hexdigest().encode())
+        writes = commands.may_write(name, arguments) and not self._runs_pure_script(command)
         call = ParsedCall("redis", signature, writes, may_write=writes, content=command.content)
-        needs_primary = name in redis_errors.WRITES or name in redis_errors.SCRIPTS
+        needs_primary = writes and (name in redis_errors.WRITES or name in redis_errors.SCRIPTS)
         return _Request(name, call, command.is_conditional(), needs_primary=needs_primary)
+
+    def _runs_pure_script(self, command: _Command) -> bool:
+        if command.name == "EVALSHA":
+            return not self._pure_hashes.isdisjoint(command.arguments[:1])
+        return bool(command.pure_script)
 
     def _delimit_transaction(self, name: str) -> _Request:
         queued = self._queued
@@ -346,7 +358,8 @@ def _command(words: list[bytes], count: int, content: bytes | None) -> _Command 
         return None
     name = words[0].decode().upper() if _NAME.fullmatch(words[0]) else "?"
     arguments = [word[:NAME_BYTES_MAX] for word in words[1:_ARGUMENTS_MAX]]
-    return _Command(name, arguments, count - 1, content)
+    script = b"" if content is None else commands.pure_script(name, words[1:])
+    return _Command(name, arguments, count - 1, content, script)
 
 
 def _read_reply(server: ByteStream) -> Reading[_Reply]:

@@ -70,6 +70,8 @@ ATOMIC_WRITES = CONDITIONAL_WRITES | _OTHER_WRITES
 KNOWN = _SESSION_COMMANDS | ADMINISTRATION | SUBSCRIPTIONS | READS | SCRIPTS | ATOMIC_WRITES
 
 _SUBCOMMAND = re.compile(rb"[A-Za-z_-]{1,32}")
+_REACHES_DATA = re.compile(rb"redis|server|_G|getfenv")
+"""Every way in which Lua can obtain the server's interface."""
 _MOVES = "BLMOVE BRPOPLPUSH COPY LMOVE RENAME RENAMENX RPOPLPUSH SMOVE"
 _KEY_POSITIONS = {
     name: positions
@@ -99,6 +101,16 @@ def is_harmless(name: str, arguments: Sequence[bytes]) -> bool:
 def may_write(name: str, arguments: Sequence[bytes]) -> bool:
     """Return whether a command may change more than a cache."""
     return name not in READS and (name, _subcommand(arguments)) != ("SCRIPT", "LOAD")
+
+
+def pure_script(name: str, arguments: Sequence[bytes]) -> bytes:
+    """Return the script of a command if it only computes, as Dramatiq's probe of the stack does."""
+    script = b""
+    if name == "EVAL" and arguments:
+        script = arguments[0]
+    elif (name, _subcommand(arguments)) == ("SCRIPT", "LOAD"):
+        script = arguments[-1]
+    return b"" if _REACHES_DATA.search(script) else script
 
 
 def _subcommand(arguments: Sequence[bytes]) -> str:
