@@ -57,7 +57,7 @@ def test_commands_pipelines_and_transactions(tap, client):
     client.brpop(["jobs", "mail"], 0.01)
     client.hgetall("cart")
     client.register_script("return redis.call('SET', KEYS[1], ARGV[1])")(["lock:9"], [SECRET])
-    client.register_script("return 1")()
+    client.register_script("return 1 -- you can redistribute it")()
     assert client.set("large", SECRET * 500_000, nx=True)
     assert len(client.get("large")) == 3_000_000
     assert tap.take() == [

@@ -70,7 +70,7 @@ ATOMIC_WRITES = CONDITIONAL_WRITES | _OTHER_WRITES
 KNOWN = _SESSION_COMMANDS | ADMINISTRATION | SUBSCRIPTIONS | READS | SCRIPTS | ATOMIC_WRITES
 
 _SUBCOMMAND = re.compile(rb"[A-Za-z_-]{1,32}")
-_REACHES_DATA = re.compile(rb"redis|server|_G|getfenv")
+_REACHES_DATA = re.compile(rb"\b(?:redis|server|_G|getfenv)\b")
 """Every way in which Lua can obtain the server's interface."""
 _MOVES = "BLMOVE BRPOPLPUSH COPY LMOVE RENAME RENAMENX RPOPLPUSH SMOVE"
 _KEY_POSITIONS = {
