@@ -109,6 +109,7 @@ class HeldCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     Attributes:
         number: identifies the call, and is the same for its request and its reply.
         side: what has reached the gate. A call is ``abandoned`` if it will get no reply.
+        connection: identifies the connection that carries it, or is 0 for a change to a file.
         time_ns: when that happened, on the machine's monotonic clock.
         state: ``held`` if the gate waits for a decision, and ``struck`` if the proxy has begun the
             action of a trigger.
@@ -128,6 +129,7 @@ class HeldCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     status: str = ""
     may_write: bool = True
     has_reply: bool = True
+    connection: int = 0
     time_ns: int = 0
     state: Literal["forwarded", "held", "struck"] = "forwarded"
     triggers: tuple[int, ...] = ()
@@ -175,12 +177,14 @@ class Action(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         ending: whether it is then forwarded, its connection is reset, or the caller gets an error.
             ``copy`` forwards a request, and keeps it for the operation ``resend``.
         error: which of the call's ``errors`` the caller gets.
+        is_lasting: whether all later calls of its connection also get that error, if they can.
         cuts: the links that have ``cut_state`` while it is held.
     """
 
     hold_s: float = 0.0
     ending: Literal["forward", "reset", "error", "copy"] = "forward"
     error: str = "503"
+    is_lasting: bool = False
     cuts: tuple[str, ...] = ()
     cut_state: LinkState = LinkState()
 

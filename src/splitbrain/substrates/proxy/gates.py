@@ -47,6 +47,7 @@ class ParsedConnection:
         self.watch = watch
         self.reset = reset
         self.link = link
+        self._number = next(watch.connection_numbers)
         self._parser = parser
         self._pending: dict[ParsedCall, int] = {}
         self.requests = CallGate(self, "request", parser.from_client)
@@ -138,6 +139,7 @@ class ParsedConnection:
             status=call.status if is_reply else "",
             may_write=call.may_write,
             has_reply=call.has_reply,
+            connection=self._number,
             time_ns=time.monotonic_ns(),
             errors=call.errors,
             is_repeatable=bool(call.copy),
@@ -168,6 +170,7 @@ class CallGate:
         self._held: ParsedCall | None = None
         self._held_since = 0.0
         self._error = ""
+        self._lasting_error = ""
         self._is_holding = False
         self._has_ended = False
         self._has_passed_ending = False
@@ -221,7 +224,7 @@ class CallGate:
         assert self._held is not None
         return self.connection.link, self._held.copy
 
-    def answer_with_error(self, error: str) -> None:
+    def answer_with_error(self, error: str, *, is_lasting: bool) -> None:
         """Give the caller an error instead of forwarding the held request or reply.
 
         A call that cannot get this error is forwarded. If it is too late, the connection is reset.
@@ -232,6 +235,8 @@ class CallGate:
             self._advance()
         elif call.substitute:
             self._error = error
+            if is_lasting:
+                self._lasting_error = error
             self._advance()
         elif self.connection.fail(call, self.side, error):
             self._advance()
@@ -269,6 +274,8 @@ class CallGate:
             return data
         substitute, call.substitute = call.substitute, None
         error, self._error = self._error, ""
+        if self._lasting_error in call.errors:
+            error = self._lasting_error
         return substitute(data, error)
 
     def _advance(self, *, delays_ending: bool = False) -> None:

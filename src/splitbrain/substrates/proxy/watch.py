@@ -34,7 +34,7 @@ class HoldingGate(Protocol):
 
     def release(self) -> None: ...
     def drop(self) -> None: ...
-    def answer_with_error(self, error: str) -> None: ...
+    def answer_with_error(self, error: str, *, is_lasting: bool) -> None: ...
     def copy(self) -> tuple[str, bytes]: ...
 
 
@@ -68,6 +68,7 @@ class CallWatch:
         self.random_names = NO_RANDOM_NAMES
         self.copy = ("", b"")
         self.numbers = itertools.count(1)
+        self.connection_numbers = itertools.count(1)
         self._report = report
         self._set_state = set_state
         self._triggers: Sequence[Trigger] = ()
@@ -172,7 +173,7 @@ class CallWatch:
         self._change_cuts(hold, action)
         if action.hold_s:
             loop = asyncio.get_running_loop()
-            ending = Action(ending=action.ending, error=action.error)
+            ending = replace(action, hold_s=0.0, cuts=())
             hold.timer = loop.call_later(action.hold_s, self.act, number, side, ending)
             return
         del self._holds[number, side]
@@ -181,7 +182,7 @@ class CallWatch:
         if action.ending == "reset":
             hold.gate.drop()
         elif action.ending == "error":
-            hold.gate.answer_with_error(action.error)
+            hold.gate.answer_with_error(action.error, is_lasting=action.is_lasting)
         else:
             hold.gate.release()
 

@@ -16,6 +16,7 @@ import os
 import socket
 import stat
 import struct
+from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
@@ -106,6 +107,8 @@ class FileChanges:
         self._wanted: dict[int, tuple[str, str, int]] = {}
         """The database, the file and the byte that a thread is about to lock."""
         self._busy: dict[str, busy_lock.BusyLock] = {}
+        self._openings: defaultdict[str, Counter[str]] = defaultdict(Counter)
+        """How often each process has opened each data file as an SQLite connection does."""
 
     def before(self, thread: int, name: str, arguments: Sequence[int]) -> bool:
         try:
@@ -195,7 +198,9 @@ class FileChanges:
         if change is None:
             return None
         path = change["path"]
-        if self._is_ignored(path):
+        if change.pop("is_like_sqlite", False) and self._within_data(path):
+            self._openings[path][_process_of(thread)] += 1
+        if change["kind"] == "open" or self._is_ignored(path):
             return None
         database = _sqlite_database(thread, path)
         if database and path.endswith("-shm"):  # SQLite rebuilds it after a crash
@@ -240,7 +245,15 @@ class FileChanges:
         if not self._within_data(database) or (is_wal and _needs_recovery(thread, path)):
             return None
         self._wanted[thread] = database, path, start
-        return self._completed({"kind": "lock", "path": path}, database)
+        is_shared = self._connections(database) != 1
+        return self._completed({"kind": "lock", "path": path, "is_shared": is_shared}, database)
+
+    def _connections(self, database: str) -> int:
+        """Return how often the processes that still exist have opened a database."""
+        openings = self._openings[database]
+        for pid in [pid for pid in openings if not os.path.exists(f"/proc/{pid}")]:
+            del openings[pid]
+        return sum(openings.values())
 
     def _is_ignored(self, path: str) -> bool:
         return path.startswith(self._ignored) or "/__pycache__" in path
@@ -251,6 +264,11 @@ class FileChanges:
             if path and f"{path}/".startswith(f"{root}/"):
                 return prefix + (path[len(root) + 1 :] or ".")
         return ""
+
+
+def _process_of(thread: int) -> str:
+    with open(f"/proc/{thread}/status", errors="replace") as status:
+        return next(line.split()[1] for line in status if line.startswith("Tgid:"))
 
 
 def _descriptor_change(thread: int, name: str, arguments: Sequence[int]) -> Report | None:
@@ -312,16 +330,17 @@ def _opening(thread: int, path: str, flags: int) -> Report | None:
     if path.startswith(("/dev/std", "/dev/fd/")):  # they would lead to this process's files
         return None
     is_exclusive = bool(flags & os.O_EXCL)
+    opening = {"kind": "open", "path": path, "is_like_sqlite": bool(flags & os.O_RDWR)}
     try:
         status = os.stat(_seen_by(thread, path))
     except FileNotFoundError:
         if flags & os.O_CREAT:
-            return {"kind": "create", "path": path, "is_exclusive": is_exclusive}
+            return opening | {"kind": "create", "is_exclusive": is_exclusive}
         return None
     has_data = stat.S_ISREG(status.st_mode) and status.st_size > 0
     if has_data and flags & os.O_TRUNC and not is_exclusive:
         return {"kind": "truncate", "path": path}
-    return None
+    return opening
 
 
 def _resolve(thread: int, directory: int, pointer: int) -> str:

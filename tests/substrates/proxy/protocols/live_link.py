@@ -37,11 +37,12 @@ class LiveLink:
         ending: str = "error",
         hold_s: float = 0,
         error: str = "503",
+        is_lasting: bool = False,
     ) -> None:
         """Act on the next call of a signature."""
 
         async def set_trigger() -> None:
-            action = Action(ending=ending, hold_s=hold_s, error=error)
+            action = Action(ending=ending, hold_s=hold_s, error=error, is_lasting=is_lasting)
             links = self._watch.links
             self._watch.set_triggers([])
             self._watch.set_triggers(

@@ -45,7 +45,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.server.handled.append(self.path)
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.send_response(200)
-        self.send_header("Content-Length", str(len(body)))
+        if self.path == "/chunked":
+            self.send_header("Transfer-Encoding", "chunked")
+            body = b"%x\r\n%b\r\n0\r\n\r\n" % (len(body), body)
+        else:
+            self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         if self.path == "/slow":
             time.sleep(0.2)
@@ -83,6 +87,23 @@ def test_http_client_gets_the_status_and_can_continue(web, side, method, size):
     assert statuses == [(200, b""), (503, b""), (200, b"")]
     assert handled == (["/a", "/c"] if side == "request" else ["/a", "/b", "/c"])
     assert link.sides(f"{method} /b") == ["request", "abandoned" if side == "request" else side]
+    wait_until(lambda: not link.counts().open)
+
+
+@pytest.mark.parametrize("path", ["/b", "/slow", "/chunked"])
+@pytest.mark.parametrize("size", [1, 1000, 5_000_000])
+def test_a_cut_reply_has_its_head_and_only_a_part_of_its_body(web, path, size):
+    link, _ = web
+    link.strike("reply", f"POST {path}", error="cut")
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", link.port)) as connection:
+        connection.request("POST", "/a", b"earlier")
+        assert connection.getresponse().read() == b"earlier"
+        connection.request("POST", path, bytes(size))
+        response = connection.getresponse()
+        with pytest.raises(http.client.IncompleteRead) as cut:
+            response.read()
+    assert response.status == 200
+    assert path == "/chunked" or len(cut.value.partial) == size // 2
     wait_until(lambda: not link.counts().open)
 
 

@@ -118,6 +118,16 @@ def test_replies_equal_those_in_the_real_condition(
     assert injected == real
 
 
+@pytest.mark.parametrize("protocol", ["simple", "extended"])
+def test_a_demoted_primary_stays_read_only_on_its_old_connection(port, rival, protocol):
+    requests = f"{INSERT} | {READ} | BEGIN | {READ} | {UPDATE} | ROLLBACK | {INSERT}"
+    with session(port, protocol, "-c default_transaction_read_only=on") as send:
+        real = send(requests)
+    with live_link(port) as link, session(link.port, protocol) as send:
+        link.strike("request", "", error="read-only", is_lasting=True)
+        assert send(requests) == real
+
+
 def test_only_possible_errors_are_offered(port, rival):
     expected = {
         READ: "",

@@ -57,6 +57,24 @@ def test_replies_equal_those_of_a_replica(port, direct, before, failing):
         assert run(link.port, lambda: link.strike("request", "", error="read-only")) == real
 
 
+def test_a_demoted_primary_stays_read_only_on_its_old_connection(port, direct):
+    def run(target, demote):
+        with socket.create_connection(("127.0.0.1", target), 30) as connection:
+            send(connection, f"AUTH {SECRET}")
+            demote()
+            pipelines = "INCR a", "GET a", "INCR a", f'EVAL "{SCRIPT}" 0'
+            return [send(connection, pipeline) for pipeline in pipelines]
+
+    with socket.create_server(("127.0.0.1", 0)) as primary, live_link(port) as link:
+        real = run(port, lambda: direct.replicaof(*primary.getsockname()))
+        direct.replicaof("NO", "ONE")
+        injected = run(
+            link.port, lambda: link.strike("request", "", error="read-only", is_lasting=True)
+        )
+        assert injected == real
+        assert run(link.port, lambda: None)[0].startswith(b":1")
+
+
 def test_the_server_flags_every_rejected_command_as_a_write(direct):
     known = {name.upper(): command["flags"] for name, command in direct.command().items()}
     # Only the subcommands of XGROUP have flags.

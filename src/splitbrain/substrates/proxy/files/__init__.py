@@ -19,6 +19,8 @@ BUSY: Final = "busy"
 
 In an action, it is followed by the least and the most seconds for which the lock is held.
 """
+CONTENDED: Final = "contended"
+"""Accompanies ``BUSY`` if the program has several connections, so that it can cause that itself."""
 OUTLASTED: Final = "ETIMEDOUT"
 """The status of such a commit if the program was still waiting when the lock was released."""
 LOG_FILE, OUTSIDE_FILE, MAPPED_FILE = "log-file", "outside-file", "mapped-file"
@@ -41,6 +43,7 @@ class FileChange(msgspec.Struct, frozen=True, kw_only=True):
         is_exclusive: whether it is created as ``mkstemp`` or ``mkdtemp`` would create it.
         database: the SQLite database to which it belongs.
         is_locked: whether an ``unlock`` of that database will follow.
+        is_shared: for a ``lock``, false if the running program has opened that database only once.
     """
 
     kind: str
@@ -52,6 +55,7 @@ class FileChange(msgspec.Struct, frozen=True, kw_only=True):
     is_exclusive: bool = False
     database: str = ""
     is_locked: bool = False
+    is_shared: bool = False
 
 
 class FileReport(msgspec.Struct, frozen=True, kw_only=True):

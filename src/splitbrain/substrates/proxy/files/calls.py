@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from splitbrain.substrates.proxy.digests import digests_of
 from splitbrain.substrates.proxy.files import (
     BUSY,
+    CONTENDED,
     FILE,
     LOG_FILE,
     MAPPED_FILE,
@@ -68,9 +69,10 @@ class FileCalls:
 
     def commit_after(self, lock: FileChange) -> FileCall:
         """Record a lock, which is no call. Return the commit that may follow it."""
-        self._transactions[lock.database].has_lock = True
+        errors = (BUSY, CONTENDED) if lock.is_shared else (BUSY,)
+        self._transactions[lock.database].errors = errors
         signature = shorten(f"commit {self._names.mask(lock.database)}")
-        return FileCall(FILE, signature, True, errors=(BUSY,))
+        return FileCall(FILE, signature, True, errors=errors)
 
     def call_of(self, change: FileChange) -> FileCall | None:
         """Return None for the creation of an empty file whose first write may show a log."""
@@ -118,7 +120,6 @@ class FileCalls:
         transaction = self._transactions.pop(change.database)
         exact, *inexact = digests_of(str(sorted(transaction.pages)).encode())
         digests = (exact,) * (1 + len(inexact))  # the others would ignore the numbers
-        errors = (BUSY,) if transaction.has_lock else ()
         return FileCall(
-            FILE, shorten(f"commit {name}"), True, digests, change.is_locked, errors
+            FILE, shorten(f"commit {name}"), True, digests, change.is_locked, transaction.errors
         )

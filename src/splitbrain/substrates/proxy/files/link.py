@@ -51,7 +51,7 @@ class _WaitingThread:
         self._on_kill()
         self.release()
 
-    def answer_with_error(self, error: str) -> None:
+    def answer_with_error(self, error: str, *, is_lasting: bool) -> None:
         name, *times_s = error.split()
         self.is_locked_out = name == BUSY
         self.release(*times_s)

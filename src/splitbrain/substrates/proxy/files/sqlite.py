@@ -22,12 +22,12 @@ class SqliteTransaction:
 
     Attributes:
         pages: the numbers or offsets of the changed pages, which distinguish it from a heartbeat.
-        has_lock: whether it has had to take the lock, unlike with ``locking_mode=EXCLUSIVE``.
+        errors: those that its lock can cause. With ``locking_mode=EXCLUSIVE``, it takes none.
     """
 
     def __init__(self) -> None:
         self.pages: set[int] = set()
-        self.has_lock = False
+        self.errors: tuple[str, ...] = ()
         self._has_journal = False
         self._is_in_last_frame = False
 

@@ -16,6 +16,8 @@ SERIALIZATION_FAILURE = "serialization-failure"
 READ_ONLY = "read-only"
 LOST_ACK = "lost-ack"
 """The broker does not receive an acknowledgment, although its sender sees no error."""
+CUT = "cut"
+"""The connection ends in the middle of a reply's body."""
 
 
 @dataclass(eq=False, slots=True)
@@ -45,6 +47,7 @@ class ParsedCall:
             called once, with bytes that begin with the whole request, and with an error or "". It
             returns the bytes to forward.
         copy: the whole request, if it can be sent again on a new connection.
+        middle: the offset in the server's bytes at which ``CUT`` ends the reply.
         stream_id: the HTTP/2 stream that carries the call, or 0.
     """
 
@@ -61,6 +64,7 @@ class ParsedCall:
     errors: tuple[str, ...] = field(default=(), repr=False)
     substitute: Callable[[bytes, str], bytes] | None = field(default=None, repr=False)
     copy: bytes = field(default=b"", repr=False)
+    middle: int = field(default=0, repr=False)
     stream_id: int = field(default=0, repr=False)
     details: CallDetails = field(default=NO_DETAILS, repr=False)
 

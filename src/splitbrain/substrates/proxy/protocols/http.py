@@ -15,7 +15,7 @@ from functools import partial
 import h11
 
 from splitbrain.substrates.proxy.protocols import http2, http_calls
-from splitbrain.substrates.proxy.protocols.base import ParsedCall, Responder
+from splitbrain.substrates.proxy.protocols.base import CUT, ParsedCall, Responder
 from splitbrain.substrates.proxy.protocols.http_calls import READS, WAIT_S, Body
 from splitbrain.substrates.proxy.protocols.http_errors import HttpResponder
 from splitbrain.substrates.proxy.protocols.stream import (
@@ -135,9 +135,18 @@ class Http:
         # No call is pending if, for example, an idle connection gets status 408.
         method, call = self._pending.popleft() if self._pending else ("", None)
         body = Body(_BODY_BYTES_MAX)
+        has_body = method != "HEAD" and status not in (204, 304)
+        body_start = server.position
 
         def mark() -> None:
             if call:
+                # A client can notice the cut only if the head delimits the body.
+                size = int(headers.get(b"content-length", 0))
+                if b"transfer-encoding" in headers and (body.data or not body.is_complete):
+                    size = max(1, server.position - body_start)
+                if has_body and size:
+                    call.errors = (*call.errors, CUT)
+                    call.middle = body_start + size // 2
                 http_calls.set_reply(call, method, status, body)
                 server.mark(call)
             server.release()
@@ -145,7 +154,7 @@ class Http:
         wait = server.wait(WAIT_S, mark)
         if status == 101 or (method == "CONNECT" and status < 300):
             raise Unreadable
-        if method != "HEAD" and status not in (204, 304):
+        if has_body:
             read_chunk = partial(_read_part, server, body=body, wait=wait)
             yield from _read_body(server, headers, body, wait, read_chunk)
             if not headers.keys() & {b"content-length", b"transfer-encoding"}:

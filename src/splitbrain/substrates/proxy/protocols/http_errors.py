@@ -1,11 +1,11 @@
-"""Answers an HTTP/1 call with an error status, as a gateway would."""
+"""Answers an HTTP/1 call with an error status, as a gateway would, or cuts its reply short."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from http import HTTPStatus
 
-from splitbrain.substrates.proxy.protocols.base import Delivery, ParsedCall, Side
+from splitbrain.substrates.proxy.protocols.base import CUT, Delivery, ParsedCall, Side
 from splitbrain.substrates.proxy.protocols.http_calls import RETRY_AFTER_S
 
 
@@ -32,6 +32,7 @@ class HttpResponder:
         self._status = ""
         self._failed: ParsedCall | None = None
         self._has_responded = False
+        self._end: int | None = None
 
     @property
     def has_failed(self) -> bool:
@@ -40,6 +41,9 @@ class HttpResponder:
     def fail(self, call: ParsedCall, side: Side, error: str) -> list[Delivery] | None:
         self._failed = call
         self._status = error
+        if error == CUT:
+            self._end = call.middle
+            return []
         if side == "reply":
             return self._respond()
         if call.outcome:  # the server has responded without having received the request
@@ -57,7 +61,10 @@ class HttpResponder:
             return []
         if side == "request":
             return [(side, data)]
-        self._reply_bytes += len(data)
+        start, self._reply_bytes = self._reply_bytes, self._reply_bytes + len(data)
+        if self._end is not None and self._reply_bytes >= self._end:
+            self._has_responded = True
+            return [(side, data[: self._end - start]), ("reply", b""), ("request", b"")]
         return [(side, data), *self._respond_if_due()]
 
     def _is_closed(self, side: Side) -> bool:
