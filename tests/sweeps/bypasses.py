@@ -58,6 +58,14 @@ class Puppets:
     def own(self, service):
         return HOST, int(self.application.node(f"{service}-1").address.rpartition(":")[2])
 
+    def other(self, service):
+        return self.run(
+            service, f"result = serve({(HOST, 0)}, closes_first=True).getsockname()"
+        )
+
+    def connections(self, link):
+        return self.loop.run(self.application.proxies.counts())[link].connections
+
     def proxied(self, service):
         return HOST, int(self.application.value(f"{service}.port"))
 
@@ -111,13 +119,24 @@ def require_ipv6():
 
 @pytest.mark.parametrize("end", ["close", "wait", "reset"])
 def test_a_short_connection_is_found_however_it_ends(stack, end):
-    stack.run("shop", f"call({stack.own('bank')}, end={end!r})")
-    assert stack.found() == {("shop", "bank", "at its own port")}
+    stack.run("shop", f"call({stack.other('bank')}, end={end!r})")
+    assert stack.found() == {("shop", "bank", "at another port")}
 
 
 def test_a_child_process_belongs_to_its_program(stack):
-    stack.run("shop", f"subprocess.run({in_child(stack.own('cache'))}, check=True)")
-    assert stack.found() == {("shop", "cache", "at its own port")}
+    stack.run("shop", f"subprocess.run({in_child(stack.other('bank'))}, check=True)")
+    assert stack.found() == {("shop", "bank", "at another port")}
+
+
+@pytest.mark.parametrize("service", ["bank", "cache"])
+def test_an_advertised_port_leads_through_the_link_of_each_caller(stack, service):
+    links = [f"shop-1->{service}-1", f"client->{service}-1"]
+    program, test = map(stack.connections, links)
+    stack.run("shop", f"call({stack.own(service)})")
+    stack.run("shop", f"subprocess.run({in_child(stack.own(service))}, check=True)")
+    puppet.call(stack.own(service))
+    assert stack.connections(links[0]) == program + 2
+    assert stack.connections(links[1]) > test
 
 
 @pytest.mark.parametrize(
@@ -163,11 +182,10 @@ def test_a_mock_in_the_tests_process_is_reached_without_the_proxy(stack):
         assert stack.found() == {("shop", "client", "over TCP")}
 
 
-@pytest.mark.parametrize("service", ["bank", "cache"])
-def test_the_test_itself_can_bypass_the_proxy(stack, service):
-    expected, address = {("client", service, "at its own port")}, stack.own(service)
+def test_the_test_itself_can_bypass_the_proxy(stack):
+    expected, address = {("client", "bank", "at another port")}, stack.other("bank")
     for end in ("close", "reset"):
-        puppet.call(stack.proxied(service))
+        puppet.call(stack.proxied("bank"))
         puppet.call(address, end=end)
         assert stack.found() == expected
     subprocess.run(in_child(address), check=True)
@@ -175,12 +193,13 @@ def test_the_test_itself_can_bypass_the_proxy(stack, service):
 
 
 def test_a_connection_of_the_test_counts_only_if_it_is_open_during_an_action(stack):
-    puppet.call(stack.own("cache"))
+    address = stack.other("bank")
+    puppet.call(address)
     assert not stack.found(is_acting=False)
     assert not stack.found()
-    with puppet.connect(stack.own("cache")):
+    with puppet.connect(address):
         assert not stack.found(is_acting=False)
-    assert stack.found() == {("client", "cache", "at its own port")}
+    assert stack.found() == {("client", "bank", "at another port")}
 
 
 def test_ordinary_traffic_is_never_reported(stack):
@@ -210,5 +229,5 @@ def test_neither_a_cluster_nor_its_failover_controller_bypasses_the_proxy(tmp_pa
     with running(tmp_path, servers=3) as stack:
         stack.loop.run(asyncio.sleep(1))
         assert not stack.found()
-        stack.run("shop", f"call({stack.own('cache')})")
-        assert stack.found() == {("shop", "cache", "at its own port")}
+        stack.run("shop", f"call({stack.other('bank')})")
+        assert stack.found() == {("shop", "bank", "at another port")}

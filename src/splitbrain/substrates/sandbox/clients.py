@@ -54,13 +54,16 @@ class _Supervisor:
             permissions, policy.system_sockets, self, self._selector
         )
         for host, port, container, target in policy.published:
-            self._network.redirections.setdefault(("", port), (container, target))
-            self._network.redirections[host, port] = container, target
+            self._network.redirections.setdefault(("", port), {CLIENT: (container, target)})
+            self._network.redirections[host, port] = {CLIENT: (container, target)}
         if not policy.resolves:
             self._network.resolvers = []
 
     def identify(self, thread: int) -> tuple[str, str]:
         return CLIENT, ""
+
+    def node_of(self, thread: int) -> str:
+        return CLIENT
 
     def is_own_file(self, path: str) -> bool:
         return False

@@ -17,6 +17,7 @@ from splitbrain.errors import HostError
 from splitbrain.substrates.sandbox import attach, messages, mounts
 from splitbrain.substrates.sandbox.layer import Layers
 from splitbrain.substrates.sandbox.messages import (
+    CLIENT,
     OWN_SIGNAL,
     ClockUsage,
     Description,
@@ -37,8 +38,8 @@ class Unconfined:
         """Return what the supervisor has observed since the previous call."""
         return []
 
-    def redirect(self, ports: Mapping[int, tuple[str, int]]) -> None:
-        """Lead the connections to each of these TCP ports of this machine to another address."""
+    def redirect(self, ports: Mapping[int, tuple[str, int]], node: str = CLIENT) -> None:
+        """Lead a node's connections to these local TCP ports elsewhere, instead of any earlier ones."""
         raise HostError("connections can be redirected only in a sandbox")
 
     def make_writable(self, path: Path) -> None:
@@ -92,8 +93,8 @@ class Sandbox(Unconfined):
     def events(self) -> list[Event]:
         return [Event(*fields) for fields in request(self._description, "events")]
 
-    def redirect(self, ports: Mapping[int, tuple[str, int]]) -> None:
-        request(self._description, "redirect", ports)
+    def redirect(self, ports: Mapping[int, tuple[str, int]], node: str = CLIENT) -> None:
+        request(self._description, "redirect", ports, node)
 
     def make_writable(self, path: Path) -> None:
         real = os.path.realpath(path)

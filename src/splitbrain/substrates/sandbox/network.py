@@ -47,6 +47,9 @@ class Surroundings(Protocol):
     def identify(self, thread: int) -> tuple[str, str]:
         """Return the ``caller`` and the ``program`` of an ``Event``."""
 
+    def node_of(self, thread: int) -> str:
+        """Return the name of a program's node, or ``client`` for the test."""
+
     def is_own_file(self, path: str) -> bool:
         """Return whether only the sandbox can have created a file."""
 
@@ -67,8 +70,8 @@ class Network:
         system_sockets: the prefixes of the paths at which the C library's services listen.
 
     Attributes:
-        redirections: the address to which each TCP port of this machine leads the test instead. A
-            key may also have a host, and is otherwise ``("", PORT)``.
+        redirections: the address to which each TCP port of this machine leads instead, by the
+            result of ``node_of``. A key may also have a host, and is otherwise ``("", PORT)``.
         resolvers: the DNS servers.
         foreign_peer: the address of the latest call, if a reply may come from outside the services.
     """
@@ -84,7 +87,7 @@ class Network:
         self._system_sockets = tuple(system_sockets)
         self._surroundings = surroundings
         self._selector = selector
-        self.redirections: dict[Address, Address] = {}
+        self.redirections: dict[Address, dict[str, Address]] = {}
         self.resolvers = _resolvers()
         self.foreign_peer = ""
         self._owners: dict[int | str, str] = {}
@@ -187,11 +190,10 @@ class Network:
         return self._leave(call, text, route)
 
     def _redirection(self, call: HeldCall, host: str, port: int) -> Address | None:
-        target = self.redirections.get((host, port)) or self.redirections.get(("", port))
-        if target is None or not listeners.is_local(host):
+        targets = self.redirections.get((host, port)) or self.redirections.get(("", port))
+        if targets is None or not listeners.is_local(host):
             return None
-        caller, _ = self._surroundings.identify(call.thread)
-        return target if caller == CLIENT else None
+        return targets.get(self._surroundings.node_of(call.thread))
 
     def _receiver(self, protocol: str, address: Address) -> int:
         """The kernel's table is expensive, and needed only until it has shown an open own socket."""

@@ -33,8 +33,10 @@ from splitbrain.substrates.sandbox.file_changes import FileChanges
 from splitbrain.substrates.sandbox.messages import (
     CALLER,
     CLIENT,
+    NODE,
     OWN,
     OWN_SIGNAL,
+    SETUP,
     ClockUsage,
     Description,
     Ending,
@@ -74,7 +76,8 @@ class _Supervisor:
             self._permissions, request.system_sockets, self, self._selector
         )
         self._events: dict[Event, None] = {}
-        self._identities: dict[int, tuple[str, str]] = {}
+        self._identities: dict[int, tuple[str, str, str]] = {}
+        """The caller, the program and the node of each thread."""
         """That of the thread whose call is being decided."""
         self._others: dict[int, subprocess.Popen[bytes]] = {}
         """The supervisors that this one has started for processes in its sandbox."""
@@ -189,6 +192,14 @@ class _Supervisor:
                 return decide(call)
 
     def identify(self, thread: int) -> tuple[str, str]:
+        caller, program, _ = self._identity(thread)
+        return caller, program
+
+    def node_of(self, thread: int) -> str:
+        caller, _, node = self._identity(thread)
+        return "" if caller.endswith(SETUP) else node
+
+    def _identity(self, thread: int) -> tuple[str, str, str]:
         while thread not in self._identities:
             status = status_of(thread)
             with contextlib.suppress(
@@ -197,20 +208,22 @@ class _Supervisor:
                 self._identities[thread] = self._identity_of(status)
         return self._identities[thread]
 
-    def _identity_of(self, status: Mapping[str, str]) -> tuple[str, str]:
+    def _identity_of(self, status: Mapping[str, str]) -> tuple[str, str, str]:
         first = self._description.pid
         pid, program = int(status["Tgid"]), status["Name"]
         if pid == first:
             program = ""
         while pid != first:
-            if caller := procfs.environment_of(pid).get(CALLER):
-                return caller, ""
+            environment = procfs.environment_of(pid)
+            if caller := environment.get(CALLER):
+                return caller, "", environment.get(NODE, "")
             pid = int(status["PPid"])
             if pid in (first, os.getpid()):
                 break
             status = status_of(pid)
         is_own = int(status["SigBlk"], 16) >> (OWN_SIGNAL - 1) & 0b11 == 0b01
-        return OWN if is_own else CLIENT, program
+        caller = OWN if is_own else CLIENT
+        return caller, program, caller
 
     def is_own_file(self, path: str) -> bool:
         if is_within(path, [self._directory]):
@@ -257,9 +270,11 @@ class _Supervisor:
         events, self._events = list(self._events), {}
         return events
 
-    def _serve_redirect(self, ports: Mapping[str, tuple[str, int]]) -> None:
+    def _serve_redirect(self, ports: Mapping[str, tuple[str, int]], node: str) -> None:
+        for targets in self._network.redirections.values():
+            targets.pop(node, None)
         for port, (host, target) in ports.items():
-            self._network.redirections["", int(port)] = host, target
+            self._network.redirections.setdefault(("", int(port)), {})[node] = host, target
 
     def _serve_permit(self, pattern: str) -> None:
         self._paths.writable.append(pattern)

@@ -235,6 +235,7 @@ class StackApplication:
             shared = [testbed.node(name).data_dir for name in self.programs]
             self.action_files = await self._action_data.open(self.proxies, shared)
             self.links = {**self.links, **ActionData.links}
+        self._redirect_own_ports(links)
         self.ports = {port for ends in links.values() for port in ends}
         self._running = RunningStack(
             self._stack,
@@ -304,6 +305,19 @@ class StackApplication:
         addresses = {key: f"{HOST}:{opened[link.name]}" for key, link in specs.items()}
         self._view = OutsideView(self._stack, self._system.systems, addresses, self._bed)
         return ends | {link.name: (opened[link.name], link.port) for link in specs.values()}
+
+    def _redirect_own_ports(self, ends: Mapping[str, tuple[int, int]]) -> None:
+        """Lead a caller through the proxy even if a service has advertised its own port to it."""
+        sandbox = inside.current()
+        if not sandbox.is_confined:
+            return
+        for caller in (CLIENT, *self.programs):
+            ports = {
+                own: (HOST, listening)
+                for link, (listening, own) in ends.items()
+                if link in self.links and self.links[link][0] == caller
+            }
+            sandbox.redirect(ports, caller)
 
     async def _open_reader_links(self) -> dict[str, tuple[int, int]]:
         """The commands of starter checks also use these links, whose calls are not reported."""
@@ -444,6 +458,7 @@ class StackApplication:
     async def close(self) -> None:
         self.clock.close()
         if self._testbed is not None:
+            self._redirect_own_ports({})
             try:
                 await gather_all(self._bed.node(name).kill() for name in self.programs)
                 await gather_all(preloader.close() for preloader in self._preloaders)
