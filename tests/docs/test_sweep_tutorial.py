@@ -42,7 +42,7 @@ def test_the_documented_code_is_that_of_the_example():
 @pytest.mark.deep
 @pytest.mark.processes
 @pytest.mark.interop
-@pytest.mark.timeout(3600)
+@pytest.mark.timeout(4800)
 @needs_servers
 def test_the_double_charge_is_found_and_fixed(tmp_path):
     installation, repetition = blocks("sh")

@@ -116,7 +116,9 @@ def test_the_first_depth_has_a_rejection_and_a_lost_notification_but_no_other_er
     assert {
         step.fault: depth for step, depth in depths.items() if step.fault in ERROR_FAULTS
     } == {
-        **dict.fromkeys(ERROR_FAULTS.keys() - {"serialization-failure", "read-only"}, 1),
+        **dict.fromkeys(
+            ERROR_FAULTS.keys() - {"serialization-failure", "read-only", "cut-reply"}, 1
+        ),
         "error-reply": 0,
         "rejected-request": 0,
     }
@@ -465,3 +467,37 @@ def test_only_a_failed_check_is_invalid_and_every_other_problem_is_unknown(names
     expected = "invalid" if has_failed else "unknown" if is_doubtful else "valid"
     expected = "unknown" if "unprepared" in names else expected
     assert AttemptChecker().check(History(ops), {}, Budget()).verdict == expected
+
+
+def planned_faults(calls, **settings):
+    plan = SweepPlan(SweepSettings.of({"depth": "writes", **settings}), (), ())
+    plan.add_recordings([calls, calls])
+    return [plan.pop().steps[0] for _ in range(len(plan))]
+
+
+def test_a_long_series_is_sampled_at_the_first_depth():
+    calls = [
+        call(
+            "COMMIT", n, request_digests=(str(n), str(n), *["rare" if n == 77 else "usual"] * 3)
+        )
+        for n in range(1, 301)
+    ]
+    struck = {step.point.occurrence for step in planned_faults(calls)}
+    assert struck == {1, 2, 3, 4, 5, 8, 16, 32, 64, 77, 128, 256, 300}
+
+
+@pytest.mark.parametrize(
+    ("fault", "errors", "nemesis", "is_planned"),
+    [
+        ("redelivery", ("lost-ack",), "all", False),
+        ("redelivery", ("lost-ack",), "all,redelivery", True),
+        ("sqlite-busy", ("busy",), "all", False),
+        ("sqlite-busy", ("busy",), "sqlite-busy", True),
+        ("sqlite-busy", ("busy", "contended"), "all", True),
+    ],
+)
+def test_a_fault_that_needs_an_outsider_must_be_named(fault, errors, nemesis, is_planned):
+    calls = [call("COMMIT", n, errors=errors) for n in (1, 2)]
+    assert (
+        fault in {step.fault for step in planned_faults(calls, nemesis=nemesis)}
+    ) == is_planned

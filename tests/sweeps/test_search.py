@@ -17,6 +17,7 @@ from splitbrain.sweeps.calls import NO_FAULTS, Observed
 from splitbrain.sweeps.planning.failed_starts import FailedStart
 from splitbrain.sweeps.planning.findings import Finished
 from splitbrain.sweeps.searching.batch import AttemptBatch
+from splitbrain.sweeps.searching.long_recording import record_long
 from splitbrain.sweeps.searching.search import SweepSearch
 from splitbrain.sweeps.searching.trials import SweepTrials
 from splitbrain.sweeps.settings import SweepSettings
@@ -56,7 +57,9 @@ class ScriptedSweep:
     """
 
     def __init__(self, script, *, has_tracer=False, has_check=True, is_parallel=False):
-        settings = SweepSettings(faults=("lost-reply",), compare=False, controls=False)
+        settings = SweepSettings(
+            faults=("lost-reply",), compare=False, controls=False, double=False
+        )
         self.trials = SweepTrials(
             StandaloneApplication(),
             settings,
@@ -236,3 +239,15 @@ def test_a_fault_that_a_timer_has_displaced_is_tried_at_the_new_number(substitut
     assert sweep.conclusion == conclusion
     numbers = [request.schedule.steps[0].point.occurrence for request in sweep.requests]
     assert numbers[:5] == [1, 2, 2, 2, 1]
+
+
+def test_the_workers_are_no_longer_paused_if_an_action_cannot_wait_for_them():
+    sweep = ScriptedSweep("passed")
+    habits = sweep.trials.habits
+    habits.racers = frozenset({"worker"})
+    sweep._drive(
+        record_long(sweep.trials),
+        lambda request: sweep._trace(request, "error" if habits.racers else "passed"),
+    )
+    assert not habits.racers
+    assert sweep.findings.obstacle is None

@@ -218,6 +218,7 @@ def test_the_command_sweeps_programs_in_any_language(project, action, verdict, c
     record = json.loads((project / "store/latest/sweep.json").read_text())
     struck = {fault["fault"] for each in record["attempts"] for fault in each.get("faults", ())}
     for_programs = {"callee-kill", "graceful-stop", "redelivery", "replica-lag", "sqlite-busy"}
+    for_programs |= {"outage", "overtake"}
     applicable = set(record["faults"]) - {*for_programs, *ERROR_FAULTS} | {"read-only"}
     assert struck == ({"lost-reply"} if code else applicable)
 

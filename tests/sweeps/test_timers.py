@@ -12,7 +12,7 @@ from splitbrain.nemesis.triggers.call_points import AFTER, CallPoint, Name
 from splitbrain.substrates.sandbox.messages import ClockUsage
 from splitbrain.substrates.sandbox.skipping.service import unsupported
 from splitbrain.substrates.tools.procfs import find_program
-from splitbrain.sweeps.attempts.pending import is_unfinished, reactions_in
+from splitbrain.sweeps.attempts.pending import is_unfinished, missing_work, reactions_in
 from splitbrain.sweeps.attempts.waiting import AttemptWaits
 from splitbrain.sweeps.calls import Observed
 from splitbrain.sweeps.observing.timing import Timing
@@ -144,3 +144,9 @@ def test_only_lasting_slowness_ends_the_skipping(speeds, may_give_up, obstacle, 
     for _ in speeds:
         asyncio.run(waits.wait(5))
     assert waits.obstacle == obstacle
+
+
+def test_a_race_that_has_only_taken_another_branch_leaves_no_work_missing():
+    assert not missing_work([write("take", "overtake"), TAKE], TIMING)
+    assert missing_work([write("take", "overtake")], TIMING)
+    assert missing_work([write("take", "kill"), TAKE], TIMING)

@@ -323,8 +323,8 @@ def _only_command(
 @click.option(
     "--double/--no-double",
     default=None,
-    help="Whether the action also races with itself, and the result is compared with that of two "
-    "in a row. Default: only without --check.",
+    help="Whether the action is also submitted twice: in a row, racing with itself, and around a "
+    "server's restart. Default: yes.",
 )
 @click.option(
     "--dismiss",
@@ -348,8 +348,8 @@ def _only_command(
     "--fail-on",
     multiple=True,
     metavar="NAMES",
-    help="Comma-separated doubts that fail the sweep: leads, blind-check for a check that "
-    "notices no damage, and double for a check that fails after a double submission. Default: none.",
+    help="Comma-separated doubts that fail the sweep: leads, and blind-check for a check that "
+    "notices no damage. Default: none.",
 )
 @click.option(
     "--attempt",
@@ -489,7 +489,7 @@ def _without_check(given: dict[str, Any]) -> dict[str, Any]:
     for doubt in ("blind-check", "double"):
         if any(doubt in names for names in given["fail_on"]):
             raise RequestError(f"--fail-on {doubt} requires --check")
-    defaults = {"depth": "writes", "double": True}
+    defaults = {"depth": "writes"}
     if not (given.keys() & {"nemesis", "faults"}):
         defaults["nemesis"] = "all,webhook-redelivery"
     return defaults | given
@@ -590,14 +590,14 @@ def _run(driven: Driven, test: CommandTest) -> None:
 
 
 def _failure_of(test: CommandTest, driven: Driven) -> BaseException | None:
-    from splitbrain.sweeps.attempts.deadline import ControlOverdue
+    from splitbrain.sweeps.attempts.deadline import AttemptEnded
 
     sweep = driven.begin()
     try:
         test(sweep, driven.label)
     except SplitbrainError:
         raise
-    except (Exception, ControlOverdue) as error:  # noqa: BLE001 - the result of the attempt
+    except (Exception, AttemptEnded) as error:  # noqa: BLE001 - the result of the attempt
         return error
     return None
 

@@ -306,7 +306,7 @@ def _has_failed_without_faults(record: SweepRecord, runs: Mapping[int, ItemRun])
     return any(
         runs[attempt.number].failures
         for attempt in record.attempts
-        if attempt.number in runs and not (attempt.faults or attempt.order)
+        if attempt.number in runs and not (attempt.faults or attempt.order or attempt.control)
     )
 
 

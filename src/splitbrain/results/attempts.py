@@ -48,6 +48,10 @@ FAULT_NOUNS: Final[Mapping[str, tuple[str, str]]] = {
     "pause": ("pause", "pauses"),
     "partition": ("partition", "partitions"),
     "silent-partition": ("silent partition", "silent partitions"),
+    "outage": ("outage", "outages"),
+    "long-outage": ("long outage", "long outages"),
+    "overtake": ("race with a worker", "races with workers"),
+    "cut-reply": ("cut reply", "cut replies"),
     "rate-limit": ("rate limit", "rate limits"),
     "error-500": ("reply with 500", "replies with 500"),
     "rejected-500": ("rejection with 500", "rejections with 500"),
@@ -78,6 +82,10 @@ _FAULT_TEXTS: Final = {
     "pause": "{node} was paused before the request arrived",
     "partition": "{caller} was partitioned from {callee}",
     "silent-partition": "the connections from {caller} to {callee} stalled",
+    "outage": "{callee} became unreachable",
+    "long-outage": "{callee} became unreachable",
+    "overtake": "it was held while the workers ran",
+    "cut-reply": "the connection was closed in the middle of the reply",
     "rate-limit": "it was rejected by a rate limit (429), and not executed",
     "error-500": "it was executed, but answered with an internal error (500)",
     "rejected-500": "it was answered with an internal error (500), and not executed",
@@ -99,6 +107,7 @@ _WITH_EVIDENCE: Final = (
     *("replica-lag", "sqlite-busy", "redelivery", "webhook-redelivery"),
 )
 """The faults whose proof of effect explains what has happened."""
+_DELAYS: Final = ("late-request", "pause", "silent-partition", "sqlite-busy", "overtake")
 _CALLS_MAX: Final = 12
 _LINES_MAX: Final = 6
 _WIDTH: Final = 200
@@ -325,8 +334,7 @@ def _previous_change(earlier: Sequence[Event], struck: Event) -> list[Event]:
 
 def _effective_ns(call: Event) -> int:
     """A blocking pop belongs at its reply, and a delayed request before its retries."""
-    is_delayed = call["fault"] in ("late-request", "pause", "silent-partition", "sqlite-busy")
-    if is_delayed or not call["replied_ns"]:
+    if call["fault"] in _DELAYS or not call["replied_ns"]:
         return int(call["time_ns"])
     return int(call["replied_ns"])
 

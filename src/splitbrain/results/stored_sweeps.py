@@ -96,6 +96,8 @@ def trials_of(record: SweepRecord) -> list[StoredTrial]:
 def steps_of(attempt: AttemptRecord) -> tuple[str, ...]:
     """Return the values of ``--attempt`` that select an attempt."""
     steps = tuple(f"{fault.fault} at {fault.at}" for fault in attempt.faults)
+    if attempt.control:
+        steps = (*steps, attempt.control)
     if attempt.order:
         return (*steps, f"order {attempt.order}")
     return steps or ("none",)

@@ -101,6 +101,7 @@ class AttemptRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
         is_parallel: whether it ran beside other attempts. It then counts only if it has passed.
         faults: its faults, in order.
         order: for a race, the request that continues at each of the first choices, such as ``ABB``.
+        control: how it repeats an action, such as ``double action 1``, or "".
         result: ``missed`` means that a fault's call did not occur, or that the order was impossible.
             ``error`` means that the test raised something other than a failed assertion.
         text: what went wrong, unless the attempt passed.
@@ -113,6 +114,7 @@ class AttemptRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     is_parallel: bool = False
     faults: tuple[PlannedFault, ...] = ()
     order: str = ""
+    control: str = ""
     result: AttemptResult | None = None
     text: str = ""
     seconds: float = 0.0

@@ -31,6 +31,9 @@ REPLICA_LAG: Final = "replica-lag"
 SQLITE_BUSY: Final = "sqlite-busy"
 REDELIVERY: Final = "redelivery"
 WEBHOOK_REDELIVERY: Final = "webhook-redelivery"
+CUT_REPLY: Final = "cut-reply"
+OVERTAKE: Final = "overtake"
+OUTAGE, LONG_OUTAGE = OUTAGES = ("outage", "long-outage")
 DISK_FAULTS: Final = {"power": AFTER, "disk-full": BEFORE, "disk-error": BEFORE}
 """The faults that need a lossy disk. Many applications promise nothing about them."""
 FAULT_SIDES: Final = {
@@ -42,12 +45,15 @@ FAULT_SIDES: Final = {
     "pause": BEFORE,
     "partition": BEFORE,
     "silent-partition": BEFORE,
+    OUTAGE: BEFORE,
+    OVERTAKE: BEFORE,
     **{fault: error.side for fault, error in ERROR_FAULTS.items()},
     SERVER_RESTART: BEFORE,
     REPLICA_LAG: BEFORE,
     SQLITE_BUSY: BEFORE,
     REDELIVERY: BEFORE,
     WEBHOOK_REDELIVERY: BEFORE,
+    LONG_OUTAGE: BEFORE,
     DATA_LOSS: BEFORE,
     **DISK_FAULTS,
 }
@@ -57,7 +63,7 @@ FAULT_SIDES: Final = {
 """
 CRASHES: Final = ("kill", "power")
 SHUTDOWNS: Final = (GRACEFUL_STOP, SERVER_RESTART)
-ON_REQUEST: Final = (WEBHOOK_REDELIVERY, DATA_LOSS, *DISK_FAULTS)
+ON_REQUEST: Final = (LONG_OUTAGE, WEBHOOK_REDELIVERY, DATA_LOSS, *DISK_FAULTS)
 """The faults that a correct application need not survive."""
 DEFAULT_FAULTS: Final = tuple(name for name in FAULT_SIDES if name not in ON_REQUEST)
 RESTARTS: Final = frozenset({SERVER_RESTART, DATA_LOSS})
@@ -134,17 +140,21 @@ class Control(NamedTuple):
 
     Attributes:
         kind: ``skip`` omits an action, ``repeat`` performs it twice, and ``double`` races it with
-            itself. ``lose`` keeps a write from arriving. All are hidden from the test.
+            itself. ``lose`` keeps a write from arriving. All are hidden from the test. ``warm``
+            performs an action once before any fault, and ends the test after the second time.
         action: which call of ``act`` or ``race`` is affected, counted from 1.
         point: the first of the requests that are lost, unless a fault of the schedule does that.
     """
 
-    kind: Literal["skip", "lose", "repeat", "double"]
+    kind: Literal["skip", "lose", "repeat", "double", "warm"]
     action: int = 0
     point: CallPoint | None = None
 
     def __str__(self) -> str:
         return "lose a write" if self.kind == "lose" else f"{self.kind} action {self.action}"
+
+
+WARM_UP: Final = Control("warm", 1)
 
 
 class AttemptSchedule(NamedTuple):
@@ -169,6 +179,8 @@ class AttemptSchedule(NamedTuple):
                 order += match[1]
             elif match := _DOUBLE.fullmatch(text):
                 control = Control("double", int(match[1]))
+            elif text == str(WARM_UP):
+                control = WARM_UP
             elif text != "none":
                 steps.append(FaultStep.parse(text))
         return cls(tuple(steps), order, control)
@@ -180,6 +192,11 @@ class AttemptSchedule(NamedTuple):
     @property
     def is_between_actions(self) -> bool:
         return any(step.is_between_actions for step in self.steps)
+
+    @property
+    def may_rightly_fail(self) -> bool:
+        """A warm-up may not, because it ends before the test's assertions."""
+        return self.control not in (None, WARM_UP)
 
     @property
     def texts(self) -> tuple[str, ...]:
@@ -222,6 +239,7 @@ class Observed:
     protocol: str
     writes: bool
     sent_ns: int
+    connection: int = 0
     may_write: bool = False
     has_reply: bool = True
     errors: tuple[str, ...] = ()

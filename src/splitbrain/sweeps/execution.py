@@ -205,7 +205,7 @@ class Sweeper:
     @property
     def is_control(self) -> bool:
         """Whether the current attempt is one in which the test may rightly fail."""
-        return self._next is not None and self._next.schedule.control is not None
+        return self._next is not None and self._next.is_control
 
     @property
     def is_overdue(self) -> bool:
@@ -280,7 +280,7 @@ class Sweeper:
         """Nothing shows whether the test or the application was at fault, so neither is blamed."""
         findings, settings = self._trials.findings, self._trials.settings
         control = self._next.schedule.control if self._next else None
-        if control and control.kind != "double" and not settings.fail_on:
+        if control and control.kind not in ("double", "warm") and not settings.fail_on:
             text = f"whether your check notices all kinds of damage, because {overdue}"
             findings.remarks.append(Remark(Label.UNCHECKED, text))
             return

@@ -28,7 +28,7 @@ LONG_START: Final = 10
 """A start that involves work, such as a migration, may take this many times ``ready_s``."""
 MORE_TIME: Final = "If it is only slow, raise the sweep's setting ready_s (--ready-s)"
 BLIND_CHECK, LEADS, DOUBLE = FAIL_ON = ("blind-check", "leads", "double")
-"""The doubts that the setting ``fail_on`` can turn into failures."""
+"""The values of the setting ``fail_on``. A double submission can also fail a test without it."""
 _JOBS_MAX: Final = 256
 _LOCK_PERIODS: Final = 7
 _PERIOD_MAX_S: Final = 30.0
@@ -43,9 +43,14 @@ _DURATION_UNITS: Final[Mapping[str, Unit]] = {
 
 
 class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """See docs/reference/sweeps.md."""
+    """See docs/reference/sweeps.md.
+
+    Attributes:
+        named_faults: those that were chosen by name, instead of through ``all``. It is no setting.
+    """
 
     faults: tuple[str, ...] = DEFAULT_FAULTS
+    named_faults: tuple[str, ...] = ()
     exclude: tuple[str, ...] = ()
     depth: Depth = "full"
     jobs: int | Literal["auto"] = 1
@@ -61,7 +66,7 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
     preload: bool = True
     controls: bool = True
     compare: bool = True
-    double: bool = False
+    double: bool = True
     dismiss: tuple[str, ...] = ()
     show_values: bool = False
     fail_on: tuple[str, ...] = ()
@@ -79,13 +84,14 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
             raise RequestError(
                 "'faults' is another name for 'nemesis', and both were given; remove 'faults'"
             )
-        known_names = ("nemesis", *cls.__struct_fields__)
+        known_names = ["nemesis", *cls.__struct_fields__]
+        known_names.remove("named_faults")
         values: dict[str, Any] = {}
         for name, value in given.items():
             if name not in known_names:
                 raise UnknownName("setting of a sweep", name, known_names)
             if name in ("nemesis", "faults"):
-                values["faults"] = _faults(name, value)
+                values["faults"], values["named_faults"] = _faults(name, value)
             elif name in _DURATION_UNITS:
                 values[name] = _duration(name, value)
             elif name == "exclude":
@@ -100,8 +106,6 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
                 raise RequestError(f"invalid value {value!r} for {name}: expected {expected}")
             else:
                 values[name] = value
-        if DOUBLE in values.get("fail_on", ()):
-            values.setdefault("double", True)
         settings = cls(**values)
         settings._reject_conflicts()
         return settings
@@ -128,9 +132,9 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
             )
         if DOUBLE in self.fail_on and not self.double:
             raise RequestError(f"fail_on has {DOUBLE}, which requires the setting double")
-        if not self.compare and (self.double or self.dismiss or LEADS in self.fail_on):
+        if not self.compare and (self.dismiss or LEADS in self.fail_on):
             raise RequestError(
-                f"double, dismiss and fail_on={LEADS} require the setting compare, which is off"
+                f"dismiss and fail_on={LEADS} require the setting compare, which is off"
             )
         if self.show_values and not self.compare:
             raise RequestError("show_values requires the setting compare, which is off")
@@ -147,17 +151,18 @@ def _duration(name: str, value: object) -> float:
     return float(number)
 
 
-def _faults(setting: str, value: object) -> tuple[str, ...]:
+def _faults(setting: str, value: object) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Return all chosen faults, and those that are named."""
     if isinstance(value, str):
         value = [] if value == "none" else [name.strip() for name in value.split(",")]
     if not isinstance(value, list | tuple | set | frozenset):
         raise RequestError(f"invalid value {value!r} for {setting}: expected a list of names")
-    if "all" in value:
-        value = [*DEFAULT_FAULTS, *(name for name in value if name != "all")]
-    for name in value:
+    named = tuple(name for name in value if name != "all")
+    for name in named:
         if name not in FAULT_SIDES:
             raise UnknownName("fault of a sweep", str(name), FAULT_SIDES)
-    return tuple(name for name in FAULT_SIDES if name in value)
+    chosen = (*DEFAULT_FAULTS, *named) if "all" in value else named
+    return tuple(name for name in FAULT_SIDES if name in chosen), named
 
 
 def _texts(setting: str, value: object) -> tuple[str, ...]:

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, PROXY_SIDES
 from splitbrain.substrates.proxy import Action, Flow, LinkState
 from splitbrain.substrates.proxy.protocols.base import (
+    CUT,
     DEADLOCK,
     READ_ONLY,
     SERIALIZATION_FAILURE,
@@ -36,6 +37,7 @@ ERROR_FAULTS: Final = {
     "rejected-500": InjectedError(BEFORE, "500"),
     "error-504": InjectedError(AFTER, "504"),
     "rejected-504": InjectedError(BEFORE, "504"),
+    "cut-reply": InjectedError(AFTER, CUT),
     "deadlock": InjectedError(BEFORE, DEADLOCK),
     "serialization-failure": InjectedError(BEFORE, SERIALIZATION_FAILURE),
     "read-only": InjectedError(BEFORE, READ_ONLY),
@@ -77,5 +79,7 @@ def describe(action: Action, side: str) -> str:
     if action.cuts:
         verb = "reset" if action.cut_state.reset else "stalled"
         return f"{held}, and {verb} all connections of the link for {action.hold_s:g} s"
+    if action.error == CUT:
+        return f"{held}, and then closed the connection in the middle of its body"
     duration = f" for {action.hold_s:g} s" if action.hold_s else ""
     return f"{held}{duration}, and then {_ENDINGS[action.ending]}"

@@ -70,6 +70,8 @@ _FAULT_NOTES: Final = {
     "stop-late-request": "the late request was delivered",
     "start-partition": "the partition began",
     "stop-partition": "the partition was healed",
+    "stop-outage": "the outage ended",
+    "stop-long-outage": "the outage ended",
     EXITED: "{node} exited",
     UNHEALTHY: "{node} did not become ready again",
 }

@@ -142,7 +142,8 @@ def table_of(record: SweepRecord) -> SweepTable:
         depths=depths if any(depths.values()) else {},
         attempts=_attempts_text(record, [trial for trial in planned if trial.has_run]),
         between_actions=[
-            (trial, steps_of(trial.decisive)[0]) for trial in _best(between, _rank, ROWS_MAX)
+            (trial, ", ".join(steps_of(trial.decisive)))
+            for trial in _best(between, _rank, ROWS_MAX)
         ],
         orders=_best(orders, _rank, ROWS_MAX),
         omitted_orders=max(0, len(orders) - ROWS_MAX),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Mapping
+from typing import Final
 
 from splitbrain.checkers.runs.attempts import EXITED, MISSED, UNPREPARED
 from splitbrain.env.tasks import end_tasks, start_task
@@ -36,12 +37,21 @@ from splitbrain.sweeps.attempts.server_faults import ServerFaults
 from splitbrain.sweeps.attempts.startup import AttemptStartup
 from splitbrain.sweeps.attempts.studying import AttemptStudy
 from splitbrain.sweeps.attempts.waiting import AttemptWaits
-from splitbrain.sweeps.calls import NO_FAULTS, WEBHOOK_REDELIVERY, ActionKind, Observed
+from splitbrain.sweeps.calls import (
+    NO_FAULTS,
+    OVERTAKE,
+    WEBHOOK_REDELIVERY,
+    ActionKind,
+    Observed,
+)
 from splitbrain.sweeps.observing.passivity import Passivity
 from splitbrain.sweeps.observing.traffic import AttemptTraffic, Habits
 from splitbrain.sweeps.observing.triggers import Triggers
 from splitbrain.sweeps.planning.failed_starts import FailedStart
 from splitbrain.sweeps.settings import PATIENCE, READY_S, SweepSettings
+
+_WAITS_FOR_FAILURE: Final = 3
+"""The long recording, a failing attempt and its confirmation each wait until the horizon."""
 
 
 class SweepAttempt:
@@ -95,7 +105,7 @@ class SweepAttempt:
         events: SandboxEvents,
     ) -> None:
         schedule = request.schedule
-        self._request = request
+        self.request = request
         self._events = events
         self._disks = disks
         self._settings = settings
@@ -111,7 +121,10 @@ class SweepAttempt:
         )
         self.began_s = real_time_s()
         self.waits = AttemptWaits(
-            application.clock, self.traffic, may_give_up=settings.recovery_s is None
+            application.clock,
+            self.traffic,
+            may_give_up=settings.recovery_s is None,
+            least_speed=_WAITS_FOR_FAILURE * request.look_ahead_s / (60 * settings.minutes),
         )
         self.history = AttemptHistory(self.traffic.time_ns)
         self.study = AttemptStudy(request.study, application, self.traffic, self.waits)
@@ -212,11 +225,11 @@ class SweepAttempt:
     def has_tracer(self) -> bool:
         """Whether a tracer may have affected the attempt."""
         has_tracer = self.application.has_tracer() or self.commands.has_tracer
-        return self._request.is_traced and has_tracer
+        return self.request.is_traced and has_tracer
 
     @property
     def is_long_recording(self) -> bool:
-        return bool(self._request.look_ahead_s)
+        return bool(self.request.look_ahead_s)
 
     def describe_wait(self) -> str:
         """Describe what is in progress, as in ``the action had been running for 80 s``."""
@@ -276,13 +289,16 @@ class SweepAttempt:
         await proxies.catch_up()
         if not traffic.is_armed:
             self._check_preparations()
+        awaits_race = any(step.fault == OVERTAKE for step in self.faults.waiting)
+        if awaits_race or self.schedule == NO_FAULTS:
+            await self.faults.overtaking.prepare()
         self.quiet.is_checked = False
         traffic.begin_action()
         self.router.update_triggers(may_act=True)
         await proxies.catch_up()
         self._repetition = None
         # An action may rightly fail if it depends on an earlier one that has failed.
-        if self.faults.servers.restarted and all(self.history.acknowledged):
+        if all(self.history.acknowledged):
             self._repetition = ActionRepetition(
                 self.application, traffic, self.faults, self.waits, self.horizon
             )
@@ -292,6 +308,7 @@ class SweepAttempt:
         repetition = self._repetition
         if repetition is None or self.router.race is not None:
             return False
+        await self.quiet.await_calm()  # the restart may have begun during the action
         if await repetition.may_try_again():
             self.has_repeated_action = True
             return True
@@ -373,7 +390,7 @@ class SweepAttempt:
             await self._disarm()  # the programs keep running for the teardown of fixtures
         if self.router.lost is None:
             await self.observer.end_test()
-            await self.observer.run(self._request.commands, self.history.acknowledged)
+            await self.observer.run(self.request.commands, self.history.acknowledged)
         if failure is None:
             await self.study.learn_catalog()
 
@@ -385,7 +402,7 @@ class SweepAttempt:
             self.waits,
             self.horizon,
             recovery_s=self._settings.period_s,
-            is_confirmation=self._request.purpose == "confirmation",
+            is_confirmation=self.request.purpose == "confirmation",
         )
         self.failed_start = await recovery.examine(
             self.history, self._startup.abandoned, is_control=self.schedule.control is not None

@@ -7,8 +7,12 @@ import threading
 from types import FrameType
 
 
-class ControlOverdue(BaseException):
-    """The test is still running. A polling loop that catches ``Exception`` does not catch this."""
+class AttemptEnded(BaseException):
+    """The rest of the test is omitted. A loop that catches ``Exception`` does not catch this."""
+
+
+class ControlOverdue(AttemptEnded):
+    """The test is still running."""
 
 
 class ControlDeadline:

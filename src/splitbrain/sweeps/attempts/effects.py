@@ -16,6 +16,7 @@ from splitbrain.sweeps.calls import (
     CRASHES,
     FAULT_SIDES,
     GRACEFUL_STOP,
+    OVERTAKE,
     REPLICA_LAG,
     SHUTDOWNS,
     SQLITE_BUSY,
@@ -29,6 +30,7 @@ _FORWARDED: Final = (
     "late-request",
     "pause",
     "silent-partition",
+    OVERTAKE,
     REPLICA_LAG,
     WEBHOOK_REDELIVERY,
 )

@@ -20,6 +20,7 @@ from splitbrain.substrates.proxy import Action, HeldCall
 from splitbrain.substrates.proxy.files import OUTLASTED
 from splitbrain.sweeps.applications.application import SweptApplication
 from splitbrain.sweeps.attempts.disk_faults import DiskFaults, Prove
+from splitbrain.sweeps.attempts.overtaking import Overtaking
 from splitbrain.sweeps.attempts.programs import POLL_S, Programs
 from splitbrain.sweeps.attempts.redelivery import Redeliveries
 from splitbrain.sweeps.attempts.server_faults import ServerFaults
@@ -30,9 +31,10 @@ from splitbrain.sweeps.calls import (
     DATA_LOSS,
     DISK_FAULTS,
     GRACEFUL_STOP,
+    OUTAGES,
+    OVERTAKE,
     PROCESS_FAULTS,
     REDELIVERY,
-    REPLICA_LAG,
     SERVER_FAULTS,
     SERVER_RESTART,
     SQLITE_BUSY,
@@ -42,12 +44,11 @@ from splitbrain.sweeps.calls import (
     Observed,
 )
 from splitbrain.sweeps.observing.traffic import AttemptTraffic
-from splitbrain.sweeps.observing.triggers import Triggers
+from splitbrain.sweeps.observing.triggers import UNTIL_RELEASE_S, Triggers
 from splitbrain.sweeps.settings import SweepSettings
 
 _LATE_REPLY_S: Final = 0.3
 """How long the callee gets to execute a late request, before the fault counts as over."""
-_UNTIL_RELEASE_S: Final = 1e9
 _HEAD_START_S: Final = 0.25
 """How long a caller's other threads get to respond to the test, before it is killed."""
 _HEAD_STARTS_MAX: Final = 8
@@ -105,6 +106,7 @@ class AttemptFaults:
         self._settings = settings
         self.servers = servers
         self.redeliveries = redeliveries
+        self.overtaking = Overtaking(application, settings, traffic)
         self.limits = set[str]()
         self._waits = waits
         self._stalls = Stalls(application, settings, traffic, waits)
@@ -160,6 +162,7 @@ class AttemptFaults:
     async def close(self) -> None:
         """End the faults that are still active, and raise the error of any that failed."""
         await end_tasks(self._tasks)
+        await self.overtaking.close()
         for task in self._tasks:
             if not task.cancelled():
                 task.result()
@@ -202,14 +205,17 @@ class AttemptFaults:
             target = node
         with self._recording(fault_id, step, target, node) as prove:
             try:
-                await self._strike_call(step, held, call, node, prove)
+                if fault in PROCESS_FAULTS | STORAGE_FAULTS | SERVER_FAULTS:
+                    await self._strike_node(held, call, node, prove)
+                else:
+                    await self._strike_call(step, held, call, prove)
             finally:
                 self._application.proxies.drop(held)  # ends an action that is still in progress
 
-    async def _strike_call(
-        self, step: FaultStep, held: HeldCall, call: Observed, node: str, prove: Prove
+    async def _strike_node(
+        self, held: HeldCall, call: Observed, node: str, prove: Prove
     ) -> None:
-        fault, proxies = step.fault, self._application.proxies
+        fault, proxies = call.fault, self._application.proxies
         drop, release = partial(proxies.drop, held), partial(proxies.release, held)
         if fault == "kill":
             if held.side == "request" and call.is_possible_write:
@@ -224,27 +230,42 @@ class AttemptFaults:
             await self._strike_disks(held, call, prove)
         elif fault == "pause":
             await self._pause(held, call, prove)
-        elif fault == "late-request" and self._stalls.may_be_long(call):
-            proxies.act(held, Action(hold_s=_UNTIL_RELEASE_S))
-            prove(True, "the proxy held the request")
-            await self._stall(call)
-            release()
-            await asyncio.sleep(_LATE_REPLY_S)
         elif fault == SERVER_RESTART:
             call.is_withdrawn = held.side == "request"
             await self.servers.restart(node, prove, loses_data=False, then=drop)
-        elif fault == REPLICA_LAG:
+        else:
             await self.servers.lag(node, prove, then=release)
-        elif fault in (SQLITE_BUSY, REDELIVERY, WEBHOOK_REDELIVERY):
+
+    async def _strike_call(
+        self, step: FaultStep, held: HeldCall, call: Observed, prove: Prove
+    ) -> None:
+        fault, proxies = step.fault, self._application.proxies
+        if fault == "late-request" and self._stalls.may_be_long(call):
+            proxies.act(held, Action(hold_s=UNTIL_RELEASE_S))
+            prove(True, "the proxy held the request")
+            await self._stall(call)
+            proxies.release(held)
+            await asyncio.sleep(_LATE_REPLY_S)
+        elif fault == OVERTAKE:
+            prove(True, "the proxy held the request")
+            await self.overtaking.hold(call, partial(proxies.release, held))
+            await asyncio.sleep(_LATE_REPLY_S)
+        elif fault in (SQLITE_BUSY, REDELIVERY, WEBHOOK_REDELIVERY, *OUTAGES):
             if held.state != "struck":
                 proxies.act(held, self._triggers.action(step))
-            await self._follow_up(call, prove)
+            await self._follow_up(held, call, prove)
         else:
             await self._act(held, step, prove)
 
-    async def _follow_up(self, call: Observed, prove: Prove) -> None:
+    async def _follow_up(self, held: HeldCall, call: Observed, prove: Prove) -> None:
         """Complete a fault that the proxy has only begun."""
-        if call.fault == SQLITE_BUSY:
+        if call.fault in OUTAGES:
+            prove(True, "the proxy reset all connections of the link, and refused new ones")
+            self._record(STALLED, {"text": await self._stalls.outlast_retries(call)})
+            self._waits.hold()
+            self._application.proxies.drop(held)
+            await self._application.proxies.catch_up()  # the links have been restored
+        elif call.fault == SQLITE_BUSY:
             await self._await_unlock(call, prove)
         elif call.fault == WEBHOOK_REDELIVERY:
             await self.redeliveries.resend(call, prove)

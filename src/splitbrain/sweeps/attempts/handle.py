@@ -25,9 +25,10 @@ from splitbrain.history.op import OpType
 from splitbrain.substrates.sandbox.inside import mark_thread
 from splitbrain.sweeps.assertions import assertion_in, is_assertion
 from splitbrain.sweeps.attempts.attempt import SweepAttempt
+from splitbrain.sweeps.attempts.deadline import AttemptEnded
 from splitbrain.sweeps.attempts.horizon import PendingCheck
 from splitbrain.sweeps.attempts.loop import BackgroundLoop
-from splitbrain.sweeps.calls import Control
+from splitbrain.sweeps.calls import WARM_UP, Control
 
 T = TypeVar("T")
 
@@ -131,18 +132,31 @@ class Sweep:
         __tracebackhide__ = True
         _require_functions("act", action)
         attempt = self._attempt
+        is_warmed = attempt.schedule.control == WARM_UP
+        if is_warmed:
+            self._act(action)
+            self._loop.run(attempt.quiet.await_quiet(PendingCheck(time.monotonic())))
         attempt.actions.append("act")
         self._checks.clear()
         if attempt.schedule.control == Control("double", len(attempt.actions)):
             both = self._race([action, action])
-            return replace(max(both, key=bool), double=tuple(map(bool, both)))
-        self._loop.run(attempt.begin_action())
-        outcome = self._perform(action, "")
-        self._loop.run(attempt.end_action())
+            preferred = both[::-1] if attempt.request.reports_second else both
+            return replace(max(preferred, key=bool), double=tuple(map(bool, both)))
+        outcome = self._act(action)
+        if is_warmed:
+            self._reported = AttemptEnded("the check does not apply to two submissions")
+            raise self._reported
         if outcome.error is not None and not (
             attempt.faults.struck or attempt.schedule.control
         ):
             raise outcome.error
+        return outcome
+
+    def _act(self, action: Callable[[], Any]) -> Outcome:
+        __tracebackhide__ = True
+        self._loop.run(self._attempt.begin_action())
+        outcome = self._perform(action, "")
+        self._loop.run(self._attempt.end_action())
         return outcome
 
     def race(self, *actions: Callable[[], Any]) -> list[Outcome]:
@@ -270,7 +284,7 @@ class Sweep:
         """Cause the damage of a control, and hide it from the test."""
         __tracebackhide__ = True
         control, number = self._attempt.schedule.control, len(self._attempt.actions)
-        if control is None or usual is None:
+        if control in (None, WARM_UP) or usual is None:
             return self._call_until_recovered(action)
         usual = _ReplayedOutcome(usual, self._note_replayed_value)
         if control == Control("skip", number):
@@ -278,7 +292,7 @@ class Sweep:
         outcome = _call(action)
         if control == Control("repeat", number):
             _call(action)
-        return usual if control.kind == "lose" and not outcome.ok else outcome
+        return usual if control and control.kind == "lose" and not outcome.ok else outcome
 
     def _call_until_recovered(self, action: Callable[[], Any]) -> Outcome:
         __tracebackhide__ = True

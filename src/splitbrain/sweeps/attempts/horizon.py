@@ -123,7 +123,7 @@ class Horizon:
         """How long the application may keep failing."""
         bound_s = self._settings.recovery_s
         is_confirmation = self._request.purpose == "confirmation"
-        if self._request.schedule.control:  # it is expected to fail
+        if self._request.is_control:  # it is expected to fail
             return 0.0
         if bound_s is None:
             is_short = self.length_s <= SHORT_HORIZON_S
@@ -232,7 +232,7 @@ class Horizon:
 
     def note_failure(self) -> None:
         """Record in the history why a failure does not count, if it does not."""
-        if self._request.schedule.control or not self._has_background:
+        if self._request.is_control or not self._has_background:
             return
         doubt = (
             self._doubt_after_fault() if self._faults.struck else self._doubt_without_fault()

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
 from splitbrain.nemesis.triggers.call_points import Name
-from splitbrain.sweeps.calls import CLIENT, CRASHES, GRACEFUL_STOP, Observed
+from splitbrain.sweeps.calls import CLIENT, CRASHES, GRACEFUL_STOP, OVERTAKE, Observed
 from splitbrain.sweeps.observing.timing import Reaction, Timing
 from splitbrain.sweeps.observing.traffic import is_confirmed
 
@@ -26,8 +26,14 @@ def is_executed(call: Observed) -> bool:
 
 
 def missing_work(calls: Sequence[Observed], timing: Timing) -> list[Name]:
-    """Return the usual writes that their callees have not executed."""
+    """Return the usual writes that their callees have not executed.
+
+    A race fails no call, but may make a worker take another branch. Only their number counts then.
+    """
     executed = Counter(call.name for call in calls if is_executed(call) and not call.is_idle)
+    is_race = {call.fault for call in calls if call.fault} == {OVERTAKE}
+    if is_race and sum(executed[name] for name in timing.work) >= timing.work.total():
+        return []
     return list(timing.work - executed)
 
 

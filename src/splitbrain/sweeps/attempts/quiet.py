@@ -152,6 +152,8 @@ class Quiet:
 
     async def await_quiet(self, wait: PendingCheck) -> None:
         """Wait until a check should be tried."""
+        if await self._faults.overtaking.finish_turns():
+            self._faults.healed_s = time.monotonic()
         await self._await_next_try(wait)
         while self.is_disturbed() or not self._is_late(wait):
             delay_s = _DISTURBED_S if self.is_disturbed() else self._quiet_in(wait)

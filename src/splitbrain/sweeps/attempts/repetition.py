@@ -22,7 +22,7 @@ _DELAY_MAX_S: Final = 0.5
 
 
 class ActionRepetition:
-    """The tries of one action that begins after a restart.
+    """The tries of one action that a restart precedes or interrupts.
 
     Attributes:
         tries: how many have failed.
@@ -49,7 +49,7 @@ class ActionRepetition:
 
     @property
     def waited_s(self) -> float:
-        return round(time.monotonic() - self._began_s, 1)
+        return round(time.monotonic() - max(self._began_s, self._faults.healed_s), 1)
 
     async def may_try_again(self) -> bool:
         """Call this after each try that has failed."""
@@ -64,6 +64,10 @@ class ActionRepetition:
         has_tried = bool(requests) and not _is_refused(requests[-1])
         self._latest_call = len(calls)
         is_harmless = has_changed_nothing(calls[self._first_call :], self._application.programs)
+        if self.tries == 1 and self._faults.healed_s > self._began_s:
+            # If the test has stopped waiting for a program, that may still complete the request.
+            programs = self._application.programs
+            is_harmless &= all(call.outcome for call in requests if call.target in programs)
         if servers.has_ended_own_connection or not (has_tried and is_harmless):
             self._faults.limits.add(
                 f"whether an action that failed after a restart of {servers.restarted} works again"

@@ -33,6 +33,7 @@ class NextAttempt(NamedTuple):
             a fault for that call. It takes the place of the schedule's steps.
         compares: if false, the state is not read.
         look_ahead_s: for the long recording, how long it waits after the test's last check.
+        reports_second: whether the test gets the result of the second of two submissions.
     """
 
     schedule: AttemptSchedule
@@ -44,6 +45,12 @@ class NextAttempt(NamedTuple):
     choose_fault: Callable[[Observed], str] | None = None
     compares: bool = True
     look_ahead_s: float = 0.0
+    reports_second: bool = False
+
+    @property
+    def is_control(self) -> bool:
+        """Whether the test is expected to fail, so that it need not wait for a recovery."""
+        return self.schedule.may_rightly_fail and not self.is_repetition
 
     @property
     def is_repetition(self) -> bool:

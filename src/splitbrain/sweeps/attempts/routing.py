@@ -19,6 +19,7 @@ from splitbrain.sweeps.calls import (
     CLIENT,
     FAULT_SIDES,
     FILES,
+    OVERTAKE,
     SERVER_FAULTS,
     FaultStep,
     Observed,
@@ -134,7 +135,8 @@ class CallRouter:
             return faults.redeliveries.obstacle
         if faults.servers.has_ended_own_connection:
             return "the test needs its own connection; open one in each action and check"
-        if self._was_blocked and any(step.fault in SERVER_FAULTS for step in faults.waiting):
+        waiting = {step.fault for step in faults.waiting}
+        if self._was_blocked and waiting & {*SERVER_FAULTS, OVERTAKE}:
             return "the test keeps Python's global interpreter lock; act in a subprocess"
         return ""
 

@@ -27,6 +27,7 @@ _SPEED_MIN: Final = 10.0
 _SLOW_REVIEWS_MAX: Final = 3
 """One or two may include the start of a program."""
 _PRESENCE_S: Final = 2.0
+OVER_BUDGET: Final = "the application polls so much that the time limit is too short for that"
 
 
 class AttemptWaits:
@@ -34,6 +35,7 @@ class AttemptWaits:
 
     Args:
         may_give_up: false if the user has set the horizon, so that real time would be even slower.
+        least_speed: the seconds that must pass in each real one, for the time limit to suffice.
 
     Attributes:
         is_blocked: returns whether a fault or a restart requires real time.
@@ -41,10 +43,16 @@ class AttemptWaits:
     """
 
     def __init__(
-        self, clock: SharedClock, traffic: AttemptTraffic, *, may_give_up: bool
+        self,
+        clock: SharedClock,
+        traffic: AttemptTraffic,
+        *,
+        may_give_up: bool,
+        least_speed: float = 0.0,
     ) -> None:
         self._clock = clock
         self._may_give_up = may_give_up
+        self._least_speed = least_speed
         self._traffic = traffic
         self.is_blocked: Callable[[], bool] = lambda: False
         self.obstacle = ""
@@ -100,9 +108,11 @@ class AttemptWaits:
     def _review(self, earlier: ClockUsage) -> None:
         """Give up if the horizon would take too long."""
         usage = self._usage = self._clock.usage()
-        self._unreviewed_s = 0.0
+        real_s, self._unreviewed_s = self._unreviewed_s, 0.0
         skipped_s, cpu_s = usage.skipped_s - earlier.skipped_s, usage.cpu_s - earlier.cpu_s
         is_slow = skipped_s < max(_SPEED_MIN * cpu_s, _REVIEW_S)
         self._slow_reviews = self._slow_reviews + 1 if is_slow else 0
         if self._slow_reviews >= _SLOW_REVIEWS_MAX:
             self.obstacle = usage.cause or "the application is hardly ever idle"
+        elif not is_slow and skipped_s < self._least_speed * real_s:
+            self.obstacle = OVER_BUDGET

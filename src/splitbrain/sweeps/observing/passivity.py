@@ -14,13 +14,14 @@ from splitbrain.nemesis.triggers.call_points import BEFORE, Name
 from splitbrain.results.text import and_list
 from splitbrain.results.verdict_layout import Label
 from splitbrain.sweeps.applications.application import SweptApplication
-from splitbrain.sweeps.calls import Observed
+from splitbrain.sweeps.calls import OUTAGES, Observed
 from splitbrain.sweeps.observing.traffic import AttemptTraffic
 from splitbrain.sweeps.remarks import Reason, Remark
 
 _UNDELIVERED: Final = (
     "dropped-request",
     "partition",
+    *OUTAGES,
     *(fault for fault, error in ERROR_FAULTS.items() if error.side == BEFORE),
 )
 """The faults whose call never reaches its callee."""

@@ -76,6 +76,7 @@ class Habits:
         failed_preparations: the test's calls that fail before its first action.
         storing: the unprotected programs that keep data in files.
         listeners: the programs that wait for a server's messages, each with that server.
+        racers: the services with several nodes that only work in the background.
         writes: the calls of the test that have, or may have, an effect.
         lookup: the SQL servers' catalogs, once the first attempt has looked them up.
         random_names: the signatures whose words have varied between attempts.
@@ -95,6 +96,7 @@ class Habits:
     failed_preparations: set[Name] = field(default_factory=set)
     storing: frozenset[str] = frozenset()
     listeners: set[tuple[str, str]] = field(default_factory=set)
+    racers: frozenset[str] = frozenset()
     writes: list[Observed] = field(default_factory=list)
     lookup: CatalogLookup | None = None
     random_names: RandomNames = NO_RANDOM_NAMES
@@ -242,6 +244,7 @@ class AttemptTraffic:
             node=node,
             target=target,
             protocol=held.protocol,
+            connection=held.connection,
             writes=held.writes,
             may_write=held.may_write,
             has_reply=held.has_reply,
@@ -285,7 +288,8 @@ class AttemptTraffic:
             return False
         if call.is_idle or call.is_excluded:
             return True
-        return any(self._is_routine((call.name, outcome)) for outcome in ("", "empty", "data"))
+        outcomes = ("", "empty", "data", "error")
+        return any(self._is_routine((call.name, outcome)) for outcome in outcomes)
 
     def _is_routine(self, kind: tuple[Name, str]) -> bool:
         timing = self.habits.timing
@@ -354,6 +358,7 @@ class AttemptTraffic:
         call.may_write = held.may_write
         call.reply_digests = held.reply_digests
         call.details = held.details
+        call.errors = held.errors
         call.replied_ns = held.time_ns - self.began_ns
         call.is_idle = self.habits.idle.includes(call)
         if not self._is_swept(call):

@@ -11,6 +11,8 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from splitbrain.nemesis.triggers.call_actions import action_of
 from splitbrain.nemesis.triggers.call_points import PROXY_SIDES, CallPoint
 from splitbrain.substrates.proxy import Action, HeldCall, Trigger
@@ -18,6 +20,9 @@ from splitbrain.substrates.proxy.files import BUSY
 from splitbrain.substrates.proxy.protocols.base import LOST_ACK
 from splitbrain.sweeps.applications.application import SweptApplication
 from splitbrain.sweeps.calls import (
+    CLIENT,
+    OUTAGES,
+    OVERTAKE,
     PROCESS_FAULTS,
     REDELIVERY,
     SERVER_FAULTS,
@@ -28,10 +33,12 @@ from splitbrain.sweeps.calls import (
 )
 from splitbrain.sweeps.observing.idle import IdleCalls
 from splitbrain.sweeps.observing.traffic import AttemptTraffic
-from splitbrain.sweeps.settings import SweepSettings
+from splitbrain.sweeps.settings import PATIENCE, SweepSettings
 
 _ALL_ID: Final = 0
 _LOSS_ID: Final = -1
+_INJECTED_BY_SWEEP: Final = PROCESS_FAULTS | STORAGE_FAULTS | SERVER_FAULTS | {OVERTAKE}
+UNTIL_RELEASE_S: Final = 1e9
 
 
 class Triggers:
@@ -104,11 +111,20 @@ class Triggers:
             return Action(
                 ending="error", error=f"{BUSY} {stall_s} {self._settings.longest_lock_s}"
             )
-        return action_of(step.fault, stall_s, self.links(name.caller, name.callee))
+        links = self.links(name.caller, name.callee)
+        if step.fault in OUTAGES:  # the test may be unable to end its own
+            limit_s = PATIENCE * self._settings.period_s
+            return action_of(
+                "partition", limit_s if name.caller == CLIENT else UNTIL_RELEASE_S, links
+            )
+        action = action_of(step.fault, stall_s, links)
+        if step.fault == "read-only":  # the test's checks and fixtures may need its connection
+            return replace(action, is_lasting=name.caller != CLIENT)
+        return action
 
     def _trigger(self, trigger_id: int, step: FaultStep, *, may_act: bool) -> Trigger:
         point = step.point
-        is_network_fault = step.fault not in PROCESS_FAULTS | STORAGE_FAULTS | SERVER_FAULTS
+        is_network_fault = step.fault not in _INJECTED_BY_SWEEP
         return Trigger(
             id=trigger_id,
             links=frozenset(self.links(point.name.caller, point.name.callee)),

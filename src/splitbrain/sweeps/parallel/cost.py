@@ -16,6 +16,8 @@ from splitbrain.sweeps.attempts.trace import AttemptTimes
 from splitbrain.sweeps.calls import (
     CLIENT,
     GRACEFUL_STOP,
+    OUTAGES,
+    OVERTAKE,
     REDELIVERY,
     REPLICA_LAG,
     RESTARTS,
@@ -35,6 +37,8 @@ _STALLS: Final = (
     "pause",
     "partition",
     "silent-partition",
+    *OUTAGES,
+    OVERTAKE,
     REPLICA_LAG,
     SQLITE_BUSY,
     "disk-full",

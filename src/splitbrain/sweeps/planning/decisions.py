@@ -11,6 +11,7 @@ be skipped if they repeat or vary, which keeps loops and polls from multiplying 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Final
 
@@ -20,6 +21,7 @@ from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
 from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, CallPoint
 from splitbrain.substrates.proxy.files import (
     BUSY,
+    CONTENDED,
     LOG_FILE,
     MAPPED_FILE,
     OUTSIDE_DATABASE,
@@ -31,6 +33,9 @@ from splitbrain.sweeps.calls import (
     CLIENT,
     DISK_FAULTS,
     GRACEFUL_STOP,
+    LONG_OUTAGE,
+    OUTAGE,
+    OVERTAKE,
     PROCESS_FAULTS,
     REDELIVERY,
     REPLICA_LAG,
@@ -175,6 +180,11 @@ class FaultTargets(msgspec.Struct, kw_only=True):
         followed: the result of ``followed_messages``.
         repeats_last_request: whether the test's last request also counts as a webhook. A sweep
             without a check leaves that to its double submission.
+        named: the faults that the user has named, which strike even if they need an outsider.
+        replicated: the services that have several nodes.
+        shared_databases: the result of ``shared_databases``.
+        retried: the calls that their caller repeats by itself, if their connection fails.
+        interruptible: the result of ``writes_beside_workers``.
     """
 
     unkillable: Collection[str]
@@ -182,6 +192,11 @@ class FaultTargets(msgspec.Struct, kw_only=True):
     primaries: Collection[str] = ()
     followed: Collection[CallPoint] = ()
     repeats_last_request: bool = True
+    named: Collection[str] = ()
+    replicated: Collection[str] = ()
+    shared_databases: Collection[str] = ()
+    retried: set[CallPoint] = set()
+    interruptible: Collection[CallPoint] = ()
 
 
 def can_strike(fault: str, call: Observed, targets: FaultTargets) -> bool:
@@ -199,10 +214,79 @@ def can_strike(fault: str, call: Observed, targets: FaultTargets) -> bool:
         return BUSY in call.errors and not call.is_idle
     if fault == REDELIVERY:  # for the last message, a kill has the same effect
         return LOST_ACK in call.errors and is_followed and is_killable and call.node != CLIENT
+    is_work = call.before is not None and call.before.occurrence == 1 and not call.is_poll
+    if fault == OUTAGE:  # without a retry, it would equal a dropped request
+        return is_work and (call.before in targets.retried or fault in targets.named)
+    if fault == LONG_OUTAGE:
+        return is_work and call.is_background and call.is_possible_write
+    if fault == OVERTAKE:
+        return is_work and (call.is_background or call.before in targets.interruptible)
     if fault == WEBHOOK_REDELIVERY:
         is_webhook = call.node == CLIENT and call.is_repeatable and call.has_effect
         return is_webhook and (is_followed or targets.repeats_last_request)
     return is_killable or fault not in PROCESS_FAULTS
+
+
+def needs_outsider(fault: str, call: Observed, targets: FaultTargets) -> bool:
+    """Whether only a process that is not part of the test could cause a fault in production.
+
+    A single consumer can lose only its latest acknowledgments, so its messages keep their order.
+    A single connection never finds its SQLite database locked. A command can run twice at once.
+    """
+    if fault == OVERTAKE:
+        return call.is_background and call.name.caller not in targets.replicated
+    if fault in targets.named:
+        return False
+    if fault == REDELIVERY:
+        return call.name.caller not in targets.replicated
+    if fault == SQLITE_BUSY:
+        is_shared = CONTENDED in call.errors or _file_name(call) in targets.shared_databases
+        return not (is_shared or call.node == CLIENT)
+    return False
+
+
+def writes_beside_workers(calls: Sequence[Observed]) -> set[CallPoint]:
+    """Return the writes of requests that follow another, whose effect a worker may already see."""
+    if not any(call.is_background and not call.is_idle for call in calls):
+        return set()
+    programs = {call.node for call in calls}
+    points, writers = set(), set()
+    for call in calls:
+        is_own_request = call.node == CLIENT and call.target in programs
+        if call.is_background or is_own_request or call.is_idle:
+            continue
+        if call.before and call.is_possible_write and call.node in writers:
+            points.add(call.before)
+        if call.has_effect:
+            writers.add(call.node)
+    return points
+
+
+def warm_restarts(calls: Sequence[Observed]) -> set[CallPoint]:
+    """Return one write of each link, at which a restart meets what the program has cached.
+
+    An action can be repeated only if it has stored nothing, so a request is struck at its first write.
+    A worker repeats its job by itself, and has cached the most at its last write.
+    """
+    points: dict[tuple[str, str, bool], CallPoint] = {}
+    for call in calls:
+        if call.node == CLIENT or call.is_poll or not (call.has_effect and call.before):
+            continue
+        link = call.name.caller, call.name.callee, call.is_background
+        if call.before.occurrence == 1 and (call.is_background or link not in points):
+            points[link] = call.before
+    return set(points.values())
+
+
+def shared_databases(calls: Sequence[Observed]) -> set[str]:
+    """Return the names of the SQLite databases that several services write."""
+    writers = {(_file_name(call), call.name.caller) for call in calls if BUSY in call.errors}
+    counts = Counter(name for name, _ in writers)
+    return {name for name, count in counts.items() if count > 1}
+
+
+def _file_name(call: Observed) -> str:
+    return call.name.signature.partition(" ")[2].rpartition("/")[2]
 
 
 def followed_messages(calls: Sequence[Observed]) -> set[CallPoint]:

@@ -2,9 +2,11 @@
 
 The attempts are ordered by their depth (see ``depths``), and within it as follows:
 
-1. Lose the reply to each write, and kill its caller on both sides of it. Preempt each race once.
+1. Lose the reply to each write, and kill its caller on both sides of it. Preempt each race once,
+   and let the workers overtake each write.
 2. Drop each request, answer each write with an error, and stop its caller gracefully.
    Restart the servers between actions, hold replicas and locks, and deliver old messages again.
+   Exhaust the retries of a call.
 3. Add a further fault at the new kinds of writes that a fault causes, which are in recovery code.
 4. Delay or partition the calls that the application retries or polls with. Preempt races more often.
 5. Kill or partition each program at the calls of its startup.
@@ -33,6 +35,8 @@ from splitbrain.sweeps.calls import (
     DISK_FAULTS,
     FAULT_SIDES,
     GRACEFUL_STOP,
+    OUTAGES,
+    OVERTAKE,
     REDELIVERY,
     RESTARTS,
     SERVER_FAULTS,
@@ -73,7 +77,9 @@ _STARTUP_RANKS: Final = {
 }
 """The faults for a call during a startup that may write. Any other gets only the partition."""
 _UNAVAILABLE: Final = ("error-reply", "rejected-request")
-_WITHOUT_SECOND_FAULTS: Final = SERVER_FAULTS | {SQLITE_BUSY, REDELIVERY, WEBHOOK_REDELIVERY}
+_WITHOUT_SECOND_FAULTS: Final = SERVER_FAULTS | {
+    *(SQLITE_BUSY, REDELIVERY, WEBHOOK_REDELIVERY, OVERTAKE, *OUTAGES)
+}
 _SAMPLE_FAULTS: Final = ("lost-reply", "dropped-request")
 
 
@@ -82,6 +88,8 @@ def _urgency(fault: str, call: Observed) -> int:
 
     No transaction can undo a call to another program, and a task queue makes many writes of its own.
     """
+    if fault == OVERTAKE:  # it leaves no work pending, so it is quick
+        return -1
     urgency = 2 * _PROTOCOL_ORDER.get(call.protocol, _OTHER_PROTOCOLS)
     if fault not in ("lost-reply", "late-request"):
         urgency += 1
@@ -102,6 +110,8 @@ def _rank(fault: str, call: Observed) -> int:
         return _OTHER_WRITES if call.is_in_action and call.writes else _IDLE
     if occurrence > depths.EARLY_OCCURRENCES:
         return _REPETITIONS
+    if fault == OVERTAKE and call.is_possible_write:
+        return _WRITES
     if fault in _WITHOUT_SECOND_FAULTS - RESTARTS:
         return _DROPS
     if call.name.caller == CLIENT and call.protocol == "http" and not is_after:
@@ -161,6 +171,7 @@ class SweepPlan:
         storing: the unprotected programs that keep data in files.
         targets: what else the faults can strike.
         long_stalls: for each service, the fault that outlasts the leases of its background work.
+        unrealistic: the faults that would need an outsider, each with the caller that it spares.
         has_more_orders: whether a race has orders beyond the limit on preemptions.
         growth: what has been added up to ``depth``, since ``announce``.
     """
@@ -173,8 +184,11 @@ class SweepPlan:
         self.ledger = CallLedger()
         self.depth = DEPTHS.index(settings.depth)
         self.storing = frozenset[str]()
-        self.targets = decisions.FaultTargets(unkillable=unkillable)
+        self.targets = decisions.FaultTargets(
+            unkillable=unkillable, named=settings.named_faults
+        )
         self.long_stalls: dict[str, str] = {}
+        self.unrealistic: set[tuple[str, str]] = set()
         self.has_more_orders = False
         self.growth = PlanGrowth()
         self._skipped: dict[CallPoint, Treatment] = {}
@@ -188,6 +202,7 @@ class SweepPlan:
         """For each call that only a fault causes, the sets of services written to before it."""
         self._one_way_callers: set[str] = set()
         self._early_kills: set[CallPoint] = set()
+        self._warm_restarts: set[CallPoint] = set()
         self._redundant_kills: set[CallPoint] = set()
         self._between_actions: set[str] = set()
         """The faults that could strike between actions, whether or not they have been chosen."""
@@ -268,6 +283,8 @@ class SweepPlan:
             self._early_kills |= depths.points_around_one_way_writes(recording)
         self._redundant_kills |= file_kills.redundant_kills(recordings)
         self.targets.followed = decisions.followed_messages(recordings[-1])
+        self.targets.interruptible = decisions.writes_beside_workers(recordings[-1])
+        self._warm_restarts = decisions.warm_restarts(recordings[-1])
         for entry in select_calls(recordings, self._settings.occurrences):
             self.add_entry(entry)
         self._recorded_names |= {call.name for call in calls}
@@ -459,6 +476,7 @@ class SweepPlan:
                 is_retry = call.name == struck_call.name and call.before not in self._recorded
                 if is_retry and not (call.is_poll or call.is_startup):
                     self._prefer_stalls(struck_call)
+                    self._add_outage(struck_call, calls[last_struck + 1 : position])
                 if len(schedule.steps) < self._settings.max_faults:
                     is_new = call.fingerprint not in fingerprints and self._is_new_request(call)
                     self._add_further_faults(schedule, call, written, is_new_request=is_new)
@@ -488,6 +506,23 @@ class SweepPlan:
             schedule = AttemptSchedule((FaultStep(fault, call.before),))
             if schedule in self:
                 self._positions[schedule] = self.position(schedule)._replace(rank=_RETRIED)
+
+    def _add_outage(self, call: Observed, before_retry: Sequence[Observed]) -> None:
+        """Exhaust the retries of a call, unless they go through a queue or another store.
+
+        A driver's retries are the same for all its statements, so a server's link gets one outage.
+        """
+        retried = self.targets.retried
+        if call.before is None or call.fault not in _SAMPLE_FAULTS:
+            return
+        if any(each.node == call.node and each.has_effect for each in before_retry):
+            return
+        is_known_link = any(point.name[:2] == call.name[:2] for point in retried)
+        if call.protocol in ("http", "grpc") or not is_known_link:
+            retried.add(call.before)
+            for entry in self.ledger.entries_at(call.before):
+                if entry.treatment.gets_faults and not entry.origin.follows_fault:
+                    self._add_faults(entry)
 
     def _add_further_faults(
         self,
@@ -611,6 +646,7 @@ class SweepPlan:
             steps,
             call,
             early_kills=self._early_kills,
+            warm_restarts=self._warm_restarts,
             long_stall=self.long_stalls.get(call.name.caller, ""),
         )
         if entry.is_minor:
@@ -667,7 +703,12 @@ class SweepPlan:
                 return False
         if fault == "callee-kill":
             return decisions.is_acknowledgment(call, self.storing)
-        return decisions.can_strike(fault, call, self.targets)
+        if not decisions.can_strike(fault, call, self.targets):
+            return False
+        if decisions.needs_outsider(fault, call, self.targets):
+            self.unrealistic.add((fault, call.name.caller))
+            return False
+        return True
 
 
 def _preempts(choice: RaceChoice, letter: str) -> bool:

@@ -22,6 +22,8 @@ from splitbrain.sweeps.planning.treatments import Extent
 Recording = Sequence[Observed]
 _LONG_RUN: Final = 10
 """This many times ``occurrences`` consecutive writes to one file get faults."""
+_LONG_SERIES: Final = 4
+"""A series is sampled if it has more than this many times ``occurrences`` calls."""
 _FLUSHES_MAX: Final = 2
 """Which idle call follows a write varies between attempts, so more than one gets faults."""
 
@@ -33,6 +35,7 @@ def select_calls(recordings: Sequence[Recording], occurrences: int) -> list[Call
     for calls in recordings:
         in_runs = file_kills.inside_long_runs(calls, occurrences)
         in_long_runs = file_kills.inside_long_runs(calls, _LONG_RUN * occurrences)
+        unsampled = _unsampled(calls, occurrences)
         for call, is_copy in _with_copies(calls):
             point = call.point
             following = point._replace(occurrence=point.occurrence + 1)
@@ -46,10 +49,33 @@ def select_calls(recordings: Sequence[Recording], occurrences: int) -> list[Call
             )
             is_optional = decisions.may_be_absent(call, is_in_all_recordings=is_in_all)
             entry = CallEntry(call, decisions.in_test(call, known), is_optional=is_optional)
-            entry.is_minor = call in in_runs
+            entry.is_minor = call in in_runs or call in unsampled
             if point not in entries or _thrift(entry) <= _thrift(entries[point]):
                 entries[point] = entry
     return list(entries.values())
+
+
+def _unsampled(calls: Recording, occurrences: int) -> set[Observed]:
+    """Return the calls of long series that get no faults at the first depth.
+
+    A sample has the first calls, the last, every power of two, and the first with other words.
+    """
+    series = defaultdict(list)
+    for call in calls:
+        if not (call.is_idle or call.is_file):
+            series[call.kind].append(call)
+    limit = _LONG_SERIES * occurrences
+    unsampled = set()
+    for similar in series.values():
+        if len(similar) <= limit:
+            continue
+        fingerprints = set[Hashable]()
+        for number, call in enumerate(similar[:-1], 1):
+            is_new = call.fingerprint not in fingerprints and len(fingerprints) < limit
+            fingerprints.add(call.fingerprint)
+            if not (number <= occurrences or number.bit_count() == 1 or is_new):
+                unsampled.add(call)
+    return unsampled
 
 
 def select_startup_calls(startups: Sequence[Recording], occurrences: int) -> list[CallEntry]:

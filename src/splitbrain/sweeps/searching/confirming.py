@@ -16,7 +16,7 @@ from splitbrain.sweeps.remarks import Reason
 from splitbrain.sweeps.searching.controls import ControlAttempts
 from splitbrain.sweeps.searching.deciding import decide
 from splitbrain.sweeps.searching.trials import Attempts, SweepTrials
-from splitbrain.sweeps.settings import DOUBLE, LEADS
+from splitbrain.sweeps.settings import LEADS
 from splitbrain.sweeps.states.derivation import Derivation, NoStarterCheck
 from splitbrain.sweeps.states.leads import AttemptOutcome, Deviation, StateComparison
 from splitbrain.sweeps.states.starter import UNTOUCHED, Language, StarterCheck
@@ -97,9 +97,8 @@ class LeadExaminer:
         self._report_uncompared()
         try:
             leads = yield from self._confirm()
-            trials.findings.confirmed_lead = next(
-                (lead.schedule for lead in leads if self._fails_test(lead)), None
-            )
+            if leads and LEADS in trials.settings.fail_on:
+                trials.findings.confirmed_lead = leads[0].schedule
             if trials.only is None:
                 yield from self._derive_checks(leads)
         except _Failed:
@@ -108,7 +107,7 @@ class LeadExaminer:
     def _report_uncompared(self) -> None:
         """If a lead would fail the test, its absence counts only where the data was compared."""
         trials = self._trials
-        if not {LEADS, DOUBLE}.intersection(trials.settings.fail_on):
+        if LEADS not in trials.settings.fail_on:
             return
         for name, text in trials.comparison().uncompared().items():
             advice = f"assert that data in a check, and add '{name}' to dismiss (--dismiss)"
@@ -167,18 +166,6 @@ class LeadExaminer:
         references = (each for lead in leads for each in lead.first.references)
         for schedule in dict.fromkeys(references):
             yield from self._make(schedule, commands)
-
-    def _fails_test(self, lead: ExaminedLead) -> bool:
-        fail_on = self._trials.settings.fail_on
-        if LEADS in fail_on:
-            return True
-        if DOUBLE not in fail_on or not lead.first.outcome.doubled:
-            return False
-        assert lead.recurrence is not None
-        in_a_row = AttemptSchedule(control=lead.schedule.control)
-        serial = [each for each in self._trials.outcomes if each.schedule == in_a_row]
-        racing = lead.first.outcome, lead.recurrence.outcome
-        return _results(serial) == {"passed"} and _results(racing) == {"failed"}
 
     def _derivations(self, leads: Iterable[ExaminedLead]) -> list[Derivation]:
         """Prepare the checks of the most harmful leads. All partial effects count as one lead."""
@@ -263,10 +250,6 @@ class LeadExaminer:
 
 def _commands_of(derivations: Iterable[Derivation]) -> list[Command]:
     return list(dict.fromkeys(command for each in derivations for command in each.commands))
-
-
-def _results(outcomes: Iterable[AttemptOutcome]) -> set[str | None]:
-    return {outcome.finished.record.result for outcome in outcomes}
 
 
 def _exit_code(outcome: AttemptOutcome | None, check: StarterCheck) -> int | None:

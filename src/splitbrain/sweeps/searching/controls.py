@@ -1,4 +1,4 @@
-"""The attempts that test the check, and those that race an action with itself.
+"""The attempts that test the check.
 
 The test's assertions may rightly fail in them, so they are kept apart from all other attempts, and
 teach the plan nothing.
@@ -10,8 +10,6 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from splitbrain.results.sweeps import ControlRecord, ControlResult
-from splitbrain.results.text import plural
-from splitbrain.results.verdict_layout import Label
 from splitbrain.sweeps.attempts.request import NextAttempt
 from splitbrain.sweeps.attempts.trace import AttemptTrace
 from splitbrain.sweeps.calls import (
@@ -20,17 +18,12 @@ from splitbrain.sweeps.calls import (
     Control,
     FaultStep,
     Observed,
-    RaceChoice,
 )
-from splitbrain.sweeps.remarks import Remark
 from splitbrain.sweeps.searching.trials import Attempts, SweepOutOfTime, SweepTrials
 from splitbrain.sweeps.states.tables import Command
 
 _TRIES: Final = 2
 """How many ways to cause one kind of damage are tried, until one leaves a trace."""
-_IN_A_ROW: Final = 2
-"""Two such attempts show what varies between them."""
-_ORDERS_MAX: Final = 12
 
 
 class ControlAttempts:
@@ -119,39 +112,6 @@ class ControlAttempts:
             run=trace.finished.directory,
         )
 
-    def race_actions(self) -> Attempts[None]:
-        """Perform each action twice in a row, and then let the second one interrupt the first."""
-        for action in self._trials.habits.unraced_actions:
-            control = Control("double", action)
-            serial = yield from self.perform_in_a_row(control)
-            orders = _orders(serial.choices) if serial else []
-            if len(orders) > _ORDERS_MAX:
-                omitted = plural(len(orders) - _ORDERS_MAX, "further order")
-                self._findings.remarks.append(
-                    Remark(Label.UNTESTED, f"{omitted} of a double submission")
-                )
-            made = self._findings.double_orders or 0
-            unfinished = []
-            for order in orders[:_ORDERS_MAX]:
-                trace = yield from self.make(AttemptSchedule(order=order, control=control))
-                if trace and _endings(trace) < _endings(serial):
-                    unfinished.append(trace.finished)
-                elif trace:
-                    made += 1
-            self._findings.double_orders = made
-            if unfinished:
-                text = (
-                    f"{plural(len(unfinished), 'order')} of a double submission, in which the test "
-                    f"did not reach its end; see {unfinished[0].directory}"
-                )
-                self._findings.remarks.append(Remark(Label.UNTESTED, text))
-
-    def perform_in_a_row(self, control: Control) -> Attempts[AttemptTrace | None]:
-        trace = None
-        for _ in range(_IN_A_ROW):
-            trace = yield from self.make(AttemptSchedule(control=control))
-        return trace
-
     def make(
         self, schedule: AttemptSchedule, commands: Sequence[Command] = ()
     ) -> Attempts[AttemptTrace | None]:
@@ -162,19 +122,3 @@ class ControlAttempts:
         if trace is not None:
             self._trials.keep_outcome(trace)
         return trace
-
-
-def _endings(trace: AttemptTrace | None) -> int:
-    """Return how many actions of an attempt have ended."""
-    return len(trace.outcome.acknowledged) if trace and trace.outcome else 0
-
-
-def _orders(choices: Sequence[RaceChoice]) -> list[str]:
-    """Interrupt the first request before each kind of change. The two requests are equal."""
-    orders: dict[object, str] = {}
-    taken = ""
-    for choice in choices:
-        if choice.next_change is not None and choice.previous == "A" and "B" in choice.enabled:
-            orders.setdefault(choice.next_change, f"{taken}B")
-        taken += choice.chosen
-    return list(orders.values())

@@ -216,7 +216,7 @@ class Executor:
             return self.begin(assignment)
         self._has_started = True
         self._began_s = real_time_s()
-        if request.schedule.control:
+        if request.is_control:
             # The sweep's own waits for a lost write and for quiet must fit in.
             waits_s = (PATIENCE + 2) * self._settings.period_s
             self._deadline = ControlDeadline(_SLOWDOWN * self._usual_s + waits_s + _MARGIN_S)

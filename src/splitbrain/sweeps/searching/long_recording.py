@@ -20,6 +20,7 @@ from splitbrain.sweeps.applications.clock import real_time_s
 from splitbrain.sweeps.attempts import pending
 from splitbrain.sweeps.attempts.request import NextAttempt
 from splitbrain.sweeps.attempts.trace import AttemptTrace
+from splitbrain.sweeps.attempts.waiting import OVER_BUDGET
 from splitbrain.sweeps.calls import NO_FAULTS
 from splitbrain.sweeps.observing.timing import SHORT_HORIZON_S
 from splitbrain.sweeps.remarks import Reason, Remark
@@ -62,6 +63,11 @@ def record_long(trials: SweepTrials, least_s: float = 0.0) -> Attempts[bool]:
     trace = yield from trials.make(
         NextAttempt(NO_FAULTS, "recording", look_ahead_s=look_ahead_s)
     )
+    if (
+        trace.result == "error" and trials.habits.racers
+    ):  # an action cannot wait for their turns
+        trials.habits.racers = frozenset()
+        return (yield from record_long(trials, least_s))
     if trace.result != "passed":
         again = yield from trials.make(NextAttempt(NO_FAULTS, "recording"))
         if again.result != "passed":
@@ -79,6 +85,14 @@ def record_long(trials: SweepTrials, least_s: float = 0.0) -> Attempts[bool]:
     else:
         timing.obstacle = trace.clock_obstacle
     timing.look_ahead_s = 0.0 if timing.obstacle else real_time_s() - began_s
+    if timing.obstacle == OVER_BUDGET:  # the faults can still find what needs no timer
+        text = (
+            f"timers of over {SHORT_HORIZON_S:g} s could not be awaited, because {OVER_BUDGET}"
+        )
+        advice = (
+            "raise minutes (--minutes), or set recovery_s to the longest acceptable recovery"
+        )
+        findings.gaps.append(Reason("budget", text, advice))
     if timing.obstacle and not timing.expiry:
         timing.holds_s = math.inf
     if not timing.expiry:

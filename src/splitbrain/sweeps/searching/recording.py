@@ -10,7 +10,7 @@
 All steps are repeated without the tracers if the test passes only without them, and with skipping if
 its check does not pass in real time. A long watch of the idle application then precedes them. Steps 2
 and 3 are also repeated if they show that words in the names of calls are random, which the proxy then
-masks.
+masks. After a failure with several nodes of a worker, they are first repeated with those taking turns.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ from splitbrain.sweeps.observing.random_names import rename
 from splitbrain.sweeps.observing.timing import SHORT_HORIZON_S
 from splitbrain.sweeps.observing.traffic import Habits
 from splitbrain.sweeps.planning import decisions, gaps, timers
+from splitbrain.sweeps.planning.findings import Finished
 from splitbrain.sweeps.planning.leaks import FirstCalls
 from splitbrain.sweeps.planning.storing import storing_programs
 from splitbrain.sweeps.remarks import COUNTED, Reason, Remark
@@ -57,6 +58,13 @@ class _TracerError(Exception):
 
 class _SlowWorkError(Exception):
     """The check has failed without a fault, but the application has not had the whole horizon."""
+
+
+class _RaceError(Exception):
+    """The test has failed without a fault, and the nodes of a worker may have raced by chance."""
+
+    def __init__(self, failure: Finished) -> None:
+        self.failure = failure
 
 
 class _RandomNamesError(Exception):
@@ -85,18 +93,30 @@ class HabitRecorder:
         return is_planned
 
     def _record_under_any_tracer(self) -> Attempts[bool]:
-        """Forget all that was learned, and begin again, without the tracers or with skipping."""
+        """Forget all that was learned, and begin again: in turns, without tracers or with skipping."""
         trials = self._trials
         findings = copy.deepcopy(trials.findings)
         may_preload = trials.may_preload
-        try:
-            return (yield from self._watch(self._record_all()))
-        except (_TracerError, _SlowWorkError) as error:
-            vars(trials.habits).update(vars(Habits(trials.habits.exclusions)))
-            vars(trials.findings).update(vars(findings))
+
+        def forget() -> None:
+            racers = trials.habits.racers
+            vars(trials.habits).update(vars(Habits(trials.habits.exclusions, racers=racers)))
+            vars(trials.findings).update(vars(copy.deepcopy(findings)))
             trials.may_preload = may_preload
             trials.longest_s = 0.0
             trials.first_calls = None
+
+        try:
+            try:
+                return (yield from self._watch(self._record_all()))
+            except _RaceError as race:
+                has_recurred = trials.findings.failure is race.failure
+                forget()
+                return (
+                    yield from self._record_in_turns(race.failure, has_recurred=has_recurred)
+                )
+        except (_TracerError, _SlowWorkError) as error:
+            forget()
             trials.disowns_attempts = True
             if isinstance(error, _TracerError):
                 trials.give_up_tracers(str(error))
@@ -106,6 +126,21 @@ class HabitRecorder:
         if trials.habits.timing.is_skipping:
             yield from self._learn_slow_polls()
         return (yield from self._watch(self._record_all()))
+
+    def _record_in_turns(self, failure: Finished, *, has_recurred: bool) -> Attempts[bool]:
+        """Continue after a failure, because ``overtake`` may find one that always recurs."""
+        trials = self._trials
+        trials.outcomes.clear()
+        trials.tracer_failures.clear()
+        self._habits.racers = trials.racers
+        is_planned = yield from self._watch(self._record_all())
+        self._findings.doubts.append(("unconfirmed", failure))
+        is_quick = (
+            self._habits.work_s <= self._settings.period_s
+        )  # or time may explain the failure
+        if has_recurred and is_quick:
+            trials.chance_failure = failure
+        return is_planned
 
     def _learn_slow_polls(self) -> Attempts[None]:
         """The result is ignored, because the long wait before the test may make it fail."""
@@ -259,12 +294,20 @@ class HabitRecorder:
         timing.is_provisional = False
         if timing.is_skipping:  # the tracers can no longer be given up
             return passed
+        if trials.racers and not self._habits.racers and (failure := self._latest_failure()):
+            raise _RaceError(failure)
         if trials.is_traced and trials.tracer_failures:
             raise _TracerError(trials.tracer_failures.pop().record.text)
         has_waited = trials.findings.failure is not None and trials.findings.failure.waited_s
         if has_waited and may_skip and not self._application.clock.obstacle:
             raise _SlowWorkError
         return passed
+
+    def _latest_failure(self) -> Finished | None:
+        """Return a recording that has failed, whether or not that has recurred."""
+        doubts = [each for reason, each in self._findings.doubts if reason == "unconfirmed"]
+        failures = [self._findings.failure, *doubts, *self._trials.tracer_failures]
+        return next(filter(None, failures), None)
 
     def _has_calls(self, first: AttemptTrace) -> bool:
         """Return whether a test that passes without faults can be swept, or else record why not."""
@@ -376,13 +419,18 @@ class HabitRecorder:
         storing = storing_programs(seen, application.given_data)
         plan.storing = storing - application.protected - self._trials.unkillable
         self._habits.storing = plan.storing
+        plan.targets.shared_databases = decisions.shared_databases(seen)
+        plan.targets.replicated = {
+            name for name, nodes in application.services.items() if len(nodes) > 1
+        }
+        self._habits.racers = self._trials.racers
         plan_server_faults(self._trials, last, seen)
         timing, settings = self._habits.timing, self._settings
         may_outlast = timing.horizon_s(settings) > settings.short_stall_s
         if timing.is_skipping and may_outlast and settings.stall_s is None:
             plan.long_stalls = {
-                name: "pause" if len(nodes) > 1 else "late-request"
-                for name, nodes in application.services.items()
+                name: "pause" if name in plan.targets.replicated else "late-request"
+                for name in application.services
             }
         plan.add_recordings([attempt.calls for attempt in recordings or [first]])
         plan.add_startups([attempt.startup_calls for attempt in (first, *recordings)])

@@ -45,10 +45,14 @@ class SweepRecords:
     def add(self, finished: Finished, stored: Path, *, is_parallel: bool) -> None:
         """Complete the record of an attempt, and move its run directory to its place.
 
-        A control keeps the number 0, and is not among the ``attempts``.
+        A control keeps the number 0, and is not among the ``attempts``, unless it confirms a failure.
         """
         assert self.directory is not None
-        if finished.schedule.control:
+        is_confirmed = (finished.record.purpose, finished.record.result) == (
+            "confirmation",
+            "failed",
+        )
+        if finished.schedule.may_rightly_fail and not is_confirmed:
             self._controls += 1
             finished.directory = f"controls/{self._controls}"
             (self.directory / "controls").mkdir(exist_ok=True)
@@ -87,5 +91,6 @@ class SweepRecords:
             record,
             faults=tuple(map(plan.describe, schedule.steps)),
             order=schedule.order,
+            control=str(schedule.control or ""),
             depth=DEPTHS[plan.depth_of(schedule)] if schedule in plan else "",
         )

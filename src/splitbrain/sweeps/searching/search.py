@@ -4,7 +4,8 @@
 2. The planned attempts inject the faults, and may extend the plan. They run one by one, or in
    batches whose suspects are then repeated alone.
 3. If a possible write has got no fault, a last control shows whether a timer has caused it.
-4. If the test has passed, actions may race with themselves, and the check is tested (see ``controls``).
+4. If the test has passed, actions are submitted twice, and the check is tested (see ``doubles`` and
+   ``controls``).
 5. Leads are confirmed, and get a starter check (see ``confirming``).
 """
 
@@ -27,6 +28,7 @@ from splitbrain.sweeps.searching.batch import AttemptBatch, SuspectSchedule
 from splitbrain.sweeps.searching.confirming import LeadExaminer
 from splitbrain.sweeps.searching.controls import ControlAttempts
 from splitbrain.sweeps.searching.deciding import decide, reexamine
+from splitbrain.sweeps.searching.doubles import DoubleSubmissions
 from splitbrain.sweeps.searching.recording import HabitRecorder
 from splitbrain.sweeps.searching.time_limit import grace_s
 from splitbrain.sweeps.searching.trials import Attempts, SweepOutOfTime, SweepTrials
@@ -50,6 +52,7 @@ class SweepSearch:
         self._trials = trials
         self._recorder = HabitRecorder(trials)
         self._controls = ControlAttempts(trials)
+        self._doubles = DoubleSubmissions(trials, self._controls)
         self.examiner = LeadExaminer(trials, self._controls, check_language)
         self._plan = trials.plan
         self._habits = trials.habits
@@ -69,7 +72,8 @@ class SweepSearch:
         if not self._is_planned or self._trials.only is not None:
             return self._is_planned
         self._plan.deepen_if_empty()
-        if len(self._plan) or self._trials.settings.double:
+        settings = self._trials.settings
+        if len(self._plan) or (settings.double and not settings.faults):
             return True
         self._conclude(is_complete=True)
         if not self._findings.gaps:
@@ -81,6 +85,7 @@ class SweepSearch:
         trials, findings = self._trials, self._findings
         if trials.only is not None:
             yield from self._make_only(trials.only)
+            findings.failure = findings.failure or trials.chance_failure
             yield from self.examiner.examine()
             return
         try:
@@ -89,7 +94,7 @@ class SweepSearch:
                 yield from self._recorder.look_for_timers()
                 yield from self._follow_plan(is_parallel)
             if findings.failure is None and trials.settings.double:
-                yield from self._controls.race_actions()
+                yield from self._doubles.sweep()
         except SweepOutOfTime:
             self.end_early()
             left = plural(max(1, len(self._plan)), "attempt")
@@ -113,9 +118,7 @@ class SweepSearch:
                     "run the whole sweep, which prints the attempts that can be repeated",
                 )
                 return
-            findings.double_orders = 1
-            yield from self._controls.perform_in_a_row(schedule.control)
-            yield from self._controls.make(schedule)
+            yield from self._doubles.make_only(schedule)
         else:
             yield from decide(trials, NextAttempt(schedule, "sweep"))
         findings.doubts += [(NO_EFFECT, miss) for miss in trials.misses]
@@ -204,6 +207,7 @@ class SweepSearch:
         plan, ledger, idle = self._plan, self._plan.ledger, self._habits.idle
         assert trials.first_calls is not None
         self._is_concluded = True
+        findings.failure = findings.failure or trials.chance_failure
         for schedule in list(trials.undecided):
             trials.put_back(schedule)
         for miss in trials.misses:
@@ -223,8 +227,10 @@ class SweepSearch:
             )
         if not is_complete:
             return
-        if findings.spared and not (
-            findings.passed or findings.doubts or trials.settings.double
+        if (
+            findings.spared
+            and trials.settings.faults
+            and not (findings.passed or findings.doubts)
         ):
             findings.gaps.append(_NO_APPLICABLE_FAULT)
         if databases := self._outside_databases():

@@ -48,6 +48,7 @@ class SweepTrials:
         first_calls: compares the first attempt with later ones, once it has passed.
         first_changes: the paths outside the test that were restored after that attempt.
         misses: the attempts whose fault should have found its call, but never did.
+        chance_failure: a race of workers that has recurred without a fault. It counts if no other does.
         unconfirmed: the failure that is being confirmed.
         undecided: the schedules that have been taken from the plan, and have no result yet.
         is_passivity_refuted: whether a passive service has made a call by itself.
@@ -82,10 +83,12 @@ class SweepTrials:
         self.misses: list[Finished] = []
         self.undecided: set[AttemptSchedule] = set()
         self.unconfirmed: Finished | None = None
+        self.chance_failure: Finished | None = None
         self.longest_s = 0.0
         self.is_passivity_refuted = False
         self.outcomes: list[AttemptOutcome] = []
         self.dismissals = Dismissals(settings.dismiss)
+        self._callees: set[str] = set()
         self._deferred = DeferredCalls()
         self._names = NameComparison(only)
         self._deadline_s = real_time_s() + 60 * settings.minutes
@@ -101,6 +104,16 @@ class SweepTrials:
     def has_escape(self) -> bool:
         """Whether the sandbox or a firewall has refused something. No attempt may begin then."""
         return bool(self.bypasses.escapes)
+
+    @property
+    def racers(self) -> frozenset[str]:
+        """The programs with several nodes that have received no call so far."""
+        application = self.application
+        return frozenset(
+            name
+            for name, nodes in application.services.items()
+            if len(nodes) > 1 and nodes[0] in application.programs and name not in self._callees
+        )
 
     def give_up_tracers(self, problem: str) -> None:
         self.is_traced = False
@@ -187,6 +200,7 @@ class SweepTrials:
                 has_old_names = self.learn_random_names()
         if trace.result == "passed":
             self.keep_outcome(trace)
+        self._callees.update(call.name.callee for call in trace.all_calls)
         self.bypasses.add(trace.bypasses)
         self.findings.killed.update(trace.killed)
         self.findings.limits.update(trace.limits)

@@ -77,7 +77,6 @@ class StarterCheck(NamedTuple):
     language: Language
     text: str
     placeholders: Sequence[str]
-    is_for_double: bool
 
     @property
     def command(self) -> Command:
@@ -95,15 +94,13 @@ class StarterCheck(NamedTuple):
     def usage(self, path: str, *, has_check: bool) -> str:
         """Explain how to add the check to the test."""
         if self.language == "pytest":
-            setting = ', and set fail_on="double"' if self.is_for_double else ""
             return (
                 f"copy the function in {path} into the test's file, and end the test with "
-                f"check_state(sweep, outcome), given the result of sweep.act{setting}"
+                "check_state(sweep, outcome), given the result of sweep.act"
             )
         words = ["sh", shlex.quote(path), *(f"{{{name}}}" for name in self.placeholders)]
-        flags = " --fail-on double" if self.is_for_double else ""
         verb = "combine your check with" if has_check else "add"
-        return f"{verb} --check {shlex.quote(' '.join(words))}{flags}"
+        return f"{verb} --check {shlex.quote(' '.join(words))}"
 
 
 def starter_check(
@@ -119,8 +116,7 @@ def starter_check(
         text = _shell_text(scripts, results)
     else:
         text = _python_text(scripts, results, placeholders)
-    is_for_double = any(result.situation is TWICE for result in results)
-    return StarterCheck(language, text, placeholders, is_for_double)
+    return StarterCheck(language, text, placeholders)
 
 
 def _shell_text(scripts: dict[str, str], results: Sequence[LegitimateResult]) -> str:

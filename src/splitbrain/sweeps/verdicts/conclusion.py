@@ -73,10 +73,6 @@ def conclude(
 
 
 def _achievement(findings: SweepFindings, plan: SweepPlan) -> str:
-    if findings.is_single and findings.double_orders and findings.has_check:
-        return (
-            "the test passed without faults; a double submission can fail it only with fail_on"
-        )
     claim = "the test passed" if findings.has_check else "no state differed"
     return f"{claim} {extent_text(findings, plan)}"
 
@@ -133,10 +129,12 @@ def _limits(
     if plan.ledger.entries and not findings.is_single:
         yield from depth_remarks(findings, plan, settings, flags)
         yield from limit_remarks(findings, plan, settings, flags)
-    is_double_missing = settings.double and findings.double_orders is None
-    if is_double_missing and findings.passed and not findings.is_single:
-        text = "double submissions, which follow the faults and need a single action"
-        yield Remark(Label.UNTESTED, text, "double submissions")
+    if findings.double_orders is None and findings.passed and not findings.is_single:
+        if not settings.double:
+            yield Remark(Label.UNTESTED, "double submissions (double)", OMITTED)
+        elif findings.obstacle:
+            text = "double submissions, which follow the faults"
+            yield Remark(Label.UNTESTED, text, "double submissions")
     yield from findings.states
     if findings.swallowed:
         attempts = plural(findings.swallowed, "attempt")

@@ -7,7 +7,7 @@ from typing import Final
 
 from splitbrain.results.text import plural, span
 from splitbrain.results.verdict_layout import Label
-from splitbrain.sweeps.calls import REDELIVERY, SERVER_RESTART
+from splitbrain.sweeps.calls import OUTAGES, REDELIVERY, SERVER_RESTART, SQLITE_BUSY
 from splitbrain.sweeps.planning.findings import Finished, SweepFindings
 from splitbrain.sweeps.planning.plan import SweepPlan
 from splitbrain.sweeps.remarks import Remark
@@ -26,6 +26,15 @@ _ASSUMPTIONS: Final = {
     REDELIVERY: (
         "messages can reach {caller} out of order, as with several consumers; if not, remove "
         "redelivery from nemesis"
+    ),
+    SQLITE_BUSY: (
+        "another connection can write to the database of {caller}; if not, remove sqlite-busy "
+        "from nemesis"
+    ),
+    **dict.fromkeys(
+        OUTAGES,
+        "{caller} must not lose work when its retries run out; if it keeps such work for an "
+        "operator, make the check accept that",
     ),
 }
 """What a failure after a fault presumes of the application."""
@@ -66,6 +75,10 @@ def _history(failure: Finished, findings: SweepFindings) -> str:
     recurrence = "this failure recurred when it was repeated"
     if findings.repetitions > 1:
         recurrence = f"this failure recurred in only 1 of {findings.repetitions} repetitions"
+    if failure.schedule.control and not failure.schedule.steps:
+        return f"the test passed with two submissions in a row, and {recurrence}"
+    if failure.schedule.control:
+        return f"the action had succeeded once before the restart, and {recurrence}"
     if faults := sum(1 for schedule in findings.passed if schedule.steps):
         return f"the test passed with {plural(faults, 'other fault')}, and {recurrence}"
     if failure.schedule.steps:

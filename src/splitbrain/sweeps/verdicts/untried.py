@@ -10,7 +10,7 @@ from splitbrain.results.attempts import FAULT_NOUNS
 from splitbrain.results.sweeps import DEPTHS
 from splitbrain.results.text import and_list, plural
 from splitbrain.results.verdict_layout import Label
-from splitbrain.substrates.proxy.protocols.base import LOST_ACK
+from splitbrain.substrates.proxy.protocols.base import CUT, LOST_ACK
 from splitbrain.sweeps.calls import (
     CLIENT,
     DATA_LOSS,
@@ -18,7 +18,9 @@ from splitbrain.sweeps.calls import (
     DISK_FAULTS,
     FAULT_SIDES,
     ON_REQUEST,
+    OVERTAKE,
     REDELIVERY,
+    SQLITE_BUSY,
     WEBHOOK_REDELIVERY,
     AttemptSchedule,
 )
@@ -37,9 +39,20 @@ _FAMILIES: Final = {
     **{
         fault: "HTTP errors" if error.name.isdigit() else "database errors"
         for fault, error in ERROR_FAULTS.items()
+        if error.name != CUT
     },
 }
 """The names by which the brief form joins similar faults."""
+_BY_NAME: Final = "if production has more, add {} to nemesis by name"
+_OUTSIDERS: Final = {
+    REDELIVERY: ("redelivery out of order, because {} has one node", _BY_NAME),
+    SQLITE_BUSY: ("a busy SQLite database, because {} has its only connection", _BY_NAME),
+    OVERTAKE: (
+        "races between workers (give {} two nodes)",
+        "set nodes=2 in a stack, or deploy.replicas in a Compose project",
+    ),
+}
+"""The faults that need a second process, each with its description and advice."""
 
 
 def faults_in(schedules: Iterable[AttemptSchedule]) -> set[str]:
@@ -120,8 +133,14 @@ def _impossible(
     for (fault, server), reason in findings.spared.items():
         if fault in settings.faults:
             yield Remark(Label.UNTESTED, f"{FAULT_NOUNS[fault][1]} at {server} ({reason})")
+    unrealistic = {fault for fault, _ in plan.unrealistic}
+    for fault in sorted(unrealistic.intersection(settings.faults)):
+        callers = sorted(caller for each, caller in plan.unrealistic if each == fault)
+        template, advice = _OUTSIDERS[fault]
+        text = template.format(" or ".join(callers))
+        yield Remark(Label.UNTESTED, f"{text}; {advice.format(fault)}", text)
     has_acks = any(LOST_ACK in call.errors for call in calls)
-    if has_acks and REDELIVERY in settings.faults and REDELIVERY not in applicable:
+    if has_acks and REDELIVERY in set(settings.faults) - applicable - unrealistic:
         yield Remark(Label.UNTESTED, "redelivery out of order (the test needs two messages)")
     if WEBHOOK_REDELIVERY in settings.faults and any(map(_lacks_copy, plan.ledger.entries)):
         text = "the repetition of requests with HTTP/2, an Expect header or over 64 KB"
