@@ -139,7 +139,12 @@ def test_drills_and_markers_accept_units(tmp_path: Path) -> None:
 def test_sweep_marker_accepts_units_and_nemesis() -> None:
     durations = {"minutes": "90s", "recovery_s": "1m", "quiet_s": "500ms", "stall_s": "2s"}
     assert SweepSettings.of({**durations, "nemesis": "kill"}) == SweepSettings(
-        minutes=1.5, recovery_s=60, quiet_s=0.5, stall_s=2, faults=("kill",)
+        minutes=1.5,
+        recovery_s=60,
+        quiet_s=0.5,
+        stall_s=2,
+        faults=("kill",),
+        named_faults=("kill",),
     )
     assert SweepSettings.of({"nemesis": "all"}) == SweepSettings()
     with pytest.raises(RequestError, match="invalid value '0s' for quiet_s"):
