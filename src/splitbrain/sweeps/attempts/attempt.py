@@ -290,7 +290,9 @@ class SweepAttempt:
         if not traffic.is_armed:
             self._check_preparations()
         awaits_race = any(step.fault == OVERTAKE for step in self.faults.waiting)
-        if awaits_race or self.schedule == NO_FAULTS:
+        # A failure without faults must not be due to the pauses, so its confirmation has none.
+        is_reference = self.schedule == NO_FAULTS and self.request.purpose != "confirmation"
+        if awaits_race or is_reference:
             await self.faults.overtaking.prepare()
         self.quiet.is_checked = False
         traffic.begin_action()

@@ -63,9 +63,7 @@ def record_long(trials: SweepTrials, least_s: float = 0.0) -> Attempts[bool]:
     trace = yield from trials.make(
         NextAttempt(NO_FAULTS, "recording", look_ahead_s=look_ahead_s)
     )
-    if (
-        trace.result == "error" and trials.habits.racers
-    ):  # an action cannot wait for their turns
+    if trace.result != "passed" and trials.habits.racers:  # the test cannot wait for turns
         trials.habits.racers = frozenset()
         return (yield from record_long(trials, least_s))
     if trace.result != "passed":
