@@ -100,18 +100,22 @@ def test_a_failure_recurs_in_every_replay(tmp_path, design):
 
 
 SHARED_CONNECTION = """
+import time
 import psycopg, pytest
 import splitbrain as sb
 
-SETUP = "psql {db} -c 'CREATE TABLE carts AS SELECT 0 AS orders'"
+SETUP = "psql {db} -c 'CREATE TABLE carts AS SELECT 0 AS orders, 0 AS visits'"
 
 @pytest.mark.sweep(sb.Stack({"db": sb.Service("postgres", setup=SETUP)}), nemesis="none")
 def test_order(sweep):
-    with psycopg.connect(sweep.url("db")) as db:
+    with psycopg.connect(sweep.url("db"), autocommit=True) as db:
         def order():
-            if db.execute("SELECT orders FROM carts FOR UPDATE").fetchone() == (0,):
+            db.execute("SELECT pg_advisory_lock(1)")  # it excludes only other sessions
+            if db.execute("SELECT orders FROM carts").fetchone() == (0,):
+                db.execute("UPDATE carts SET visits = 1")
+                time.sleep(0.5)  # the other submission gets the connection
                 db.execute("UPDATE carts SET orders = orders + 1")
-            db.commit()
+            db.execute("SELECT pg_advisory_unlock(1)")
         sweep.act(order)
         assert db.execute("SELECT orders FROM carts").fetchone() == (1,)
 """
@@ -121,4 +125,5 @@ def test_order(sweep):
 @pytest.mark.skipif(not find_program("postgres"), reason="requires PostgreSQL")
 def test_two_submissions_on_one_connection_are_not_blamed(tmp_path):
     (tmp_path / "test_order.py").write_text(SHARED_CONNECTION)
-    require("VALID: ", run_tests(tmp_path, ["order"], file="test_order.py")["order"])
+    text = run_tests(tmp_path, ["order"], file="test_order.py")["order"]
+    require("VALID: .*both used one connection of the test", text)

@@ -22,7 +22,7 @@ from splitbrain.sweeps.calls import (
     Control,
     RaceChoice,
 )
-from splitbrain.sweeps.remarks import Remark
+from splitbrain.sweeps.remarks import Reason, Remark
 from splitbrain.sweeps.searching.controls import ControlAttempts
 from splitbrain.sweeps.searching.deciding import decide
 from splitbrain.sweeps.searching.trials import Attempts, SweepTrials
@@ -109,9 +109,17 @@ class DoubleSubmissions:
             NextAttempt(race.schedule, "confirmation"),
         ):
             confirmation = yield request
-            if confirmation.result != "failed":
+            if confirmation.result == "failed":
+                continue
+            if confirmation.result == "passed" and request.reports_second:
                 self._remark(Label.UNCHECKED, f"{text} not with the result of each submission")
-                return
+            else:
+                advice = (
+                    "look for a bug that depends on timing, in that attempt's calls and logs"
+                )
+                reason = Reason("unconfirmed", f"{text} that did not recur", advice)
+                self._findings.gaps.append(reason)
+            return
         self._findings.repetitions = 1
         self._findings.failure = confirmation.finished
 
